@@ -1,4 +1,4 @@
-/** Directories and files that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2 and root. */
+/** The calls with which a mount's lister and probe use the mount. Detached copies and file handles need Linux 5.2 and root. */
 import { dlopen, FFIType } from "bun:ffi";
 import { constants } from "node:fs";
 import { O_CLOEXEC } from "./constants.ts";
@@ -10,13 +10,10 @@ const SYS_OPEN_TREE = 428;
 const OPEN_TREE_CLONE = 1;
 const AT_FDCWD = -100;
 const AT_SYMLINK_NOFOLLOW = 0x100;
-const AT_EMPTY_PATH = 0x1000;
-const AT_STATX_FORCE_SYNC = 0x2000;
 const AT_STATX_DONT_SYNC = 0x4000;
 const STATX_SIZE = 0x200;
 const STATX_SIZE_AT = 40;
 const STATX_BYTES = 256;
-const O_PATH = 0o10000000;
 /** asm/unistd_64.h, asm-generic/unistd.h */
 const SYS_GETDENTS64 = process.arch === "x64" ? 217 : 61;
 /** struct linux_dirent64; see getdents(2). */
@@ -29,6 +26,7 @@ const libc = dlopen("libc.so.6", {
   syscall: { args: ["i64", "i64", "ptr", "i64"], returns: FFIType.i64_fast },
   openat: { args: ["int", "ptr", "int"], returns: "int" },
   open_by_handle_at: { args: ["int", "ptr", "int"], returns: "int" },
+  lremovexattr: { args: ["ptr", "ptr"], returns: "int" },
   statx: { args: ["int", "ptr", "int", "u32", "ptr"], returns: "int" },
 }).symbols;
 
@@ -67,12 +65,13 @@ export function resolveName(fd: number, name: Uint8Array): void {
   libc.statx(fd, name, AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, 0, status);
 }
 
-/** Makes the kernel request a file's attributes. Returns the size that it has cached afterwards; null after an error. */
-export function refreshSize(root: number, handle: Uint8Array): bigint | null {
-  const fd = libc.open_by_handle_at(root, handle, O_PATH | O_CLOEXEC);
-  if (fd < 0) return null;
-  const stat = (sync: number): boolean => libc.statx(fd, Buffer.alloc(1), AT_EMPTY_PATH | sync, STATX_SIZE, status) === 0;
-  const isKnown = stat(AT_STATX_FORCE_SYNC) && stat(AT_STATX_DONT_SYNC);
-  close(fd);
-  return isKnown ? Buffer.from(status).readBigUInt64LE(STATX_SIZE_AT) : null;
+/** Resolves a path, and returns the size that the kernel has cached for the file, or -errno. */
+export function cachedSize(path: string): bigint {
+  const result = libc.statx(AT_FDCWD, Buffer.from(`${path}\0`), AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, STATX_SIZE, status);
+  return result < 0 ? -BigInt(errno()) : Buffer.from(status).readBigUInt64LE(STATX_SIZE_AT);
+}
+
+/** lremovexattr(2). Returns 0 or -errno. */
+export function removeAttribute(path: string, name: string): number {
+  return libc.lremovexattr(Buffer.from(`${path}\0`), Buffer.from(`${name}\0`)) < 0 ? -errno() : 0;
 }

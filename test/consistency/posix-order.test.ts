@@ -150,6 +150,36 @@ test("[SHARE-3] the flush of an earlier write does not set mtime back", async ()
   expect(lines).toEqual(["later: True"]);
 });
 
+test("[SHARE-3] a mount with an earlier buffered write shows the time of a later one", async () => {
+  const lines = await onMounts(py`
+    a, b = rw(A), rw(B)
+    os.pwrite(a, b"earlier", 0); time.sleep(0.1); os.pwrite(b, b"later", 100)
+    before = os.fstat(a).st_mtime_ns; os.close(b); show("kept", os.fstat(a).st_mtime_ns >= before)
+    os.chmod(B, 0o600); os.close(a); show("after a chmod", os.stat(C).st_mtime_ns >= before)
+  `);
+  expect(lines).toEqual(["kept: True", "after a chmod: True"]);
+});
+
+test("[SHARE-3] the times of an open file stay while a reader makes its idle writers flush, the later one first", async () => {
+  const lines = await onMounts(py`
+    a, b, c = rw(A), rw(B), os.open(C, os.O_RDONLY)
+    times = lambda: (os.fstat(c).st_mtime_ns, os.fstat(c).st_ctime_ns)
+    os.pwrite(a, b"earlier", 8 << 20); time.sleep(0.1); os.pwrite(b, b"later", 0)
+    before = times(); os.fsync(b); os.pread(c, 9, 8 << 20); show("idle", times() == before)
+    os.pwrite(a, b"again", 0); show("written", times() > before)
+  `);
+  expect(lines).toEqual(["idle: True", "written: True"]);
+});
+
+test("[SHARE-2] a new mode counts although the open file has grown too", async () => {
+  const lines = await onMounts(py`
+    a, b = rw(A), rw(B)
+    os.write(a, b"x"); os.fchmod(a, 0o700); os.pread(b, 1, 0); show("before", os.access(B, os.X_OK))
+    os.write(a, b"more"); os.fchmod(a, 0o600); show("after", os.access(B, os.X_OK))
+  `);
+  expect(lines).toEqual(["before: True", "after: False"]);
+});
+
 test("[LOCAL-1] old bytes that are read into a write's pages while it waits for its range do not outlast it", async () => {
   const lines = await onMounts(py`
     import threading

@@ -1,6 +1,6 @@
 /**
  * One mount extends a file that the other has open. The other's kernel still has the old size, and must not take the new bytes for a hole when it
- * extends the file in turn (src/client/fs/inodes/zeroed-pages.ts).
+ * extends the file in turn (src/client/fuse/size/kernel-sizes.ts).
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";

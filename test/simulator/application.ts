@@ -323,7 +323,7 @@ export class Application {
       });
     const read = async (): Promise<string> => {
       // The kernel asks for the size only if the read may pass the end.
-      if (offset + length > file.size) await this.#request((vfs) => vfs.getattr(file.ino, file.handle));
+      if (offset + length > file.size) await this.#request((vfs) => vfs.getattr(file.ino));
       let text = "";
       for (let at = offset; text.length === at - offset && text.length < length; at += READ_BYTES) text += await readAt(at);
       return text;
@@ -345,7 +345,7 @@ export class Application {
 
   /** fstat(2). */
   size(file: File): Promise<number> {
-    return this.#call(`fstat ${file.path}`, () => this.#request(async (vfs) => Number((await vfs.getattr(file.ino, null)).size)), String);
+    return this.#call(`fstat ${file.path}`, () => this.#request(async (vfs) => Number((await vfs.getattr(file.ino)).size)), String);
   }
 
   fsync(file: File): Promise<void> {

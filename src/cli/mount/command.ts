@@ -92,6 +92,14 @@ export function registerMount(program: Command): void {
   });
 
   program
+    .command("mount-probe", { hidden: true })
+    .argument("<mountpoint>")
+    .action(async (mountpoint: string) => {
+      const { runProbe } = await import("#client/fuse/size/probe-process.ts");
+      runProbe(mountpoint);
+    });
+
+  program
     .command("mount-report", { hidden: true })
     .argument("<mountpoint>")
     .action(async (mountpoint: string) => {

@@ -13,7 +13,7 @@ const NPTL_SIGNALS = [32, 33];
 /** The runtime ignores these; a command expects their default action. */
 const RUNTIME_IGNORES = [constants.signals.SIGPIPE, constants.signals.SIGXFSZ, ...NPTL_SIGNALS];
 /** A mount's own processes are adopted too after a crash of one of them. They are not the command's. */
-const MOUNT_COMMANDS = ["mount-process", "mount-keeper", "mount-lister", "mount-path-check"];
+const MOUNT_COMMANDS = ["mount-process", "mount-keeper", "mount-lister", "mount-probe", "mount-path-check"];
 
 export interface ProcessInfo {
   readonly pid: number;

@@ -45,7 +45,7 @@ export class FileOpener {
     if (!isOwn) new AccessChecks(caller, this.#retries.of(caller.pid)).requireMayOpen(dir, name, inode, flags);
     try {
       const opened = await this.open(caller, inode.ino, flags & ~OpenFlag.O_CREAT);
-      return { attr: inode.inKernel.imposed(), opened };
+      return { attr: inode.inKernel.shown, opened };
     } catch (error) {
       if (!isStale(error)) throw error;
       return null;
@@ -87,24 +87,25 @@ export class FileOpener {
 
   /** Creates the handle, without any check. */
   register(volume: Volume, inode: Inode, flags: number): MaybePromise<OpenedFile> {
+    const { hidesHoles } = inode;
     const handle = this.#handles.register(volume.openHandle(inode, flags));
     // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
     const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
     const keepCache = inode.inKernel.arePagesCurrent && !lacksBases && !inode.isShared;
-    inode.inKernel.pagesMatch();
-    if (!keepCache) inode.inKernel.pagesDropped();
+    inode.inKernel.markPagesCurrent();
     const access = flags & OpenFlag.O_ACCMODE;
     const backing = access === OpenFlag.O_RDONLY ? volume.imageOf(inode) : null;
     // Closing any descriptor releases the process's POSIX locks on the file, and only FLUSH names the lock owner.
     const noFlush = access === OpenFlag.O_RDONLY && !volume.usesLocks(inode);
     const hasReaders = access === OpenFlag.O_WRONLY && inode.content.hasReaders;
-    const opened = { handle, keepCache, noFlush, backing, hasReaders, isEmpty: inode.size === 0 };
+    const opened = { handle, keepCache, noFlush, backing, hasReaders, isShared: inode.isShared };
     const securing = volume.namespace.holds?.secure(volume.namespace, inode) ?? null;
-    if (securing === null) return opened;
-    return securing.then(
+    const invalidating = inode.hidesHoles === hidesHoles ? undefined : volume.namespace.kernel?.invalidateAttributes(inode.ino);
+    if (securing === null && invalidating === undefined) return opened;
+    return Promise.all([securing, invalidating]).then(
       () => opened,
       (error) => {
-        inode.inKernel.pagesUnknown();
+        inode.inKernel.markPagesUnknown();
         this.release(handle);
         throw error;
       },

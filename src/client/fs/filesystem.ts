@@ -58,6 +58,7 @@ import { RetriedCalls, type Retry } from "./names/retried-calls.ts";
 import { OpenHandles } from "./open-handles.ts";
 import type { CrashNotes } from "./posix/crash-notes.ts";
 import { FsError, isStale } from "./posix/errno.ts";
+import type { KernelView, SharedVfs } from "./posix/kernel-view.ts";
 import { addOffset } from "./posix/offsets.ts";
 import {
   type Attr,
@@ -76,7 +77,6 @@ import {
   type ReadResult,
   type SetAttr,
   type StatFs,
-  type Vfs,
 } from "./posix/vfs.ts";
 import { FileType } from "./records/inode-record.ts";
 import type { Replayed } from "./replay.ts";
@@ -104,7 +104,7 @@ export interface FilesystemOptions {
   snapshots?: SnapshotSource | null;
 }
 
-export class Filesystem implements Vfs {
+export class Filesystem implements SharedVfs {
   readonly #volumes: VolumeTable;
   readonly #handles: OpenHandles;
   readonly #retries = new RetriedCalls();
@@ -248,7 +248,7 @@ export class Filesystem implements Vfs {
     if (name === ".") return this.#byNumber(parent);
     if (name === "..") return this.#parentOf(parent);
     if (this.#volumes.isSynthetic(parent)) return this.#volumes.synthetic(parent).lookup(name).then(this.#volumes.shown);
-    const found = after(this.#lookupStored(parent, name, pid), this.#volumes.found);
+    const found = after(this.#lookupStored(parent, name, pid), this.#volumes.shown);
     const { snapshots } = this.#volumes;
     if (snapshots?.mayProvide(name) !== true) return found;
     return after(found, (attr) => attr ?? snapshots.lookupAbsent(this.#volumes.of(parent), numberOf(parent), name));
@@ -311,9 +311,9 @@ export class Filesystem implements Vfs {
     return await this.getattr(this.#parentIno(this.#volumes.of(ino), await this.#volumes.inode(ino)));
   }
 
-  getattr(ino: number, handle: HandleId | null = null): MaybePromise<Attr> {
+  getattr(ino: number): MaybePromise<Attr> {
     if (this.#volumes.isSynthetic(ino)) return this.#volumes.synthetic(ino).attr();
-    return after(this.#volumes.of(ino).namespace.stat(numberOf(ino), handle !== null), this.#volumes.shown);
+    return after(this.#volumes.of(ino).namespace.stat(numberOf(ino)), this.#volumes.shown);
   }
 
   async setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null = null): Promise<Attr> {
@@ -327,7 +327,7 @@ export class Filesystem implements Vfs {
     if (changesAccess && volume.reserved.mayBeFixed(inode) && (await volume.reserved.isFixed(inode, caller)))
       return this.#volumes.shown(inode);
     await volume.writes.setattr(inode, effectiveCaller, change);
-    return this.#volumes.shown(inode.knownInKernel?.imposed() ?? inode);
+    return this.#volumes.shown(inode);
   }
 
   readlink(ino: number): MaybePromise<Name> {
@@ -419,9 +419,13 @@ export class Filesystem implements Vfs {
     return this.#handles.open(handle).inode.size;
   }
 
-  mayBeMapped(handle: HandleId): boolean {
-    const { volume, inode } = this.#handles.open(handle);
-    return volume.mayBeMapped(inode);
+  kernelView(ino: number): KernelView | null {
+    const inode = this.#volumes.cached(ino);
+    return inode?.isRegular === true ? inode.inKernel : null;
+  }
+
+  async leaseEnd(ino: number): Promise<void> {
+    await this.#volumes.of(ino).reads.leaseEnd(await this.#volumes.inode(ino));
   }
 
   flush(_caller: Caller, _ino: number, handle: HandleId, lockOwner: string): MaybePromise<void> {

@@ -9,6 +9,7 @@ import type { HandedLosses, Losses } from "./journal/losses.ts";
 import { describeHandle, type OpenHandle, type OpenHandles } from "./open-handles.ts";
 import type { NotedHandle } from "./posix/crash-notes.ts";
 import { FsError } from "./posix/errno.ts";
+import { FILE_MAX_BYTES } from "./posix/offsets.ts";
 import { type HandleId, OpenFlag } from "./posix/vfs.ts";
 import { decodeInode, encodeInode, FileType } from "./records/inode-record.ts";
 import { CorruptionError } from "./shard/corruption.ts";
@@ -130,7 +131,7 @@ function describeOpenFiles(volumes: readonly Volume[], handles: OpenHandles): Ha
       const { ino, isWriteLost, isOrphan } = inode;
       const kernelGeneration = inode.inKernel.generation;
       const record = isRemoved ? recordOf(inode) : null;
-      inodes.push({ ino, kernelGeneration, isWriteLost, isOrphan, reserved: inode.reservedRanges, record });
+      inodes.push({ ino, kernelGeneration, isWriteLost, isOrphan, reserved: inode.reserved?.ranges ?? [], record });
     }
   }
   return { inodes, handles: [...handles.all].map(([id, handle]) => describeHandle(id, handle)), nextHandle: handles.next };
@@ -169,6 +170,8 @@ async function reopenHandles(handed: HandedFiles, handles: OpenHandles, volumes:
 function reopen(volume: Volume, inode: Inode | FsError, { ino, kind, isWritable, isDirect }: NotedHandle): OpenHandle {
   if (inode instanceof FsError) return { kind: "lost", ino, error: inode };
   if (kind === "folder") return volume.openDirectory(inode);
+  inode.inKernel.wasRead = true;
+  inode.inKernel.hasCachedWriters ||= isWritable;
   // The access mode is not kept, so any writable descriptor may have a mapping.
   return volume.openHandle(inode, (isWritable ? OpenFlag.O_RDWR : OpenFlag.O_RDONLY) | (isDirect ? OpenFlag.O_DIRECT : 0));
 }
@@ -184,7 +187,9 @@ async function find({ namespace }: Volume, { ino, kernelGeneration, isOrphan, re
   try {
     const inode = await namespace.fetch(number);
     inode.restoreLifeCycle(isOrphan ?? inode.stored.nlink === 0);
-    inode.inKernel.pagesMatch(kernelGeneration);
+    inode.inKernel.markPagesCurrent(kernelGeneration);
+    // The previous process may not have told the kernel of another mount's truncate yet.
+    if (inode.isRegular) inode.inKernel.markSizeUnknown(inode.inKernel.arePagesCurrent ? inode.size : FILE_MAX_BYTES);
     return inode;
   } catch (error) {
     if (error instanceof CorruptionError || (error instanceof FsError && error.code === "ESTALE")) return error;

@@ -42,7 +42,7 @@ export class NameCalls {
     const dir = await this.#volumes.directory(newParent);
     volume.reserved.requireMayName(caller, dir, newName);
     await volume.tree.link(inode, dir, newName, caller.request);
-    return inode.knownInKernel?.imposed() ?? inode;
+    return inode.knownInKernel?.shown ?? inode;
   }
 
   async unlink(caller: Caller, parent: number, name: Name): Promise<void> {

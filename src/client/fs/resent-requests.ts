@@ -47,7 +47,6 @@ const RESEND_RULES: { readonly [O in Operation]: Rule<O> } = {
   locateOnDisk: "read-only",
   cachedContent: "read-only",
   knownSize: "read-only",
-  mayBeMapped: "read-only",
   lseek: "read-only",
   testLock: "read-only",
   readdir: "read-only",

@@ -100,12 +100,10 @@ export class VolumeTable {
     return attr.isDirectory ? this.of(attr.ino).reserved.shown(attr) : (attr.knownInKernel?.shown ?? attr);
   };
 
-  /** The same for the result of a lookup, whose size can race with a write like that of a GETATTR. */
-  readonly found = (attr: Attr | null): MaybePromise<Attr | null> => {
-    if (!(attr instanceof Inode) || attr.knownInKernel?.mayLag !== true || !attr.inKernel.hasWriters) return this.shown(attr);
-    const { kernel, order } = this.of(attr.ino).namespace;
-    return order.isPosix ? attr.inKernel.beforeAttributes(kernel, attr, true) : attr;
-  };
+  /** The cached inode, however old. Those of snapshots do not count, because they never change. */
+  cached(ino: number): Inode | undefined {
+    return ino >= SNAPSHOT_INO_MIN || this.isSynthetic(ino) ? undefined : this.of(ino).namespace.peek(numberOf(ino));
+  }
 
   /** @throws FsError as stored() */
   inode(ino: number): MaybePromise<Inode> {

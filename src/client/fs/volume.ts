@@ -178,17 +178,18 @@ export class Volume {
     };
   }
 
-  #countHandle(
-    { inode: { content }, isWritable, isMappable }: Pick<FileHandle, "inode" | "isWritable" | "isMappable">,
-    change: 1 | -1,
-  ): void {
-    if (!isWritable) content.readerCount += change;
-    else if (isMappable && this.#mergesPages) content.countMappable(change);
+  #countHandle({ inode, isWritable, isMappable }: Pick<FileHandle, "inode" | "isWritable" | "isMappable">, change: 1 | -1): void {
+    if (!isWritable) inode.content.readerCount += change;
+    else if (!this.#mergesPages) inode.inKernel.bufferingWriters += change;
+    else if (isMappable) inode.content.countMappable(change);
   }
 
-  /** Mappable handles are counted only where pages are merged. */
-  mayBeMapped(inode: Inode): boolean {
-    return !this.#mergesPages || inode.content.isMappable;
+  #uncountHandle(handle: FileHandle): void {
+    const { inode } = handle;
+    const { hidesHoles } = inode;
+    this.#countHandle(handle, -1);
+    if (inode.content.readerCount === inode.openCount - 1) inode.inKernel.hasCachedWriters = false;
+    if (inode.hidesHoles !== hidesHoles) void this.namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */
@@ -270,7 +271,7 @@ export class Volume {
     const isLate = handle.kind === "file" && handle.isWritable && inode.needsFlush && !inode.isOrphan;
     // The writer logs and retries failures itself.
     if (isLate) this.#writer.flush(this.namespace, inode, false).catch(() => undefined);
-    if (handle.kind === "file") this.#countHandle(handle, -1);
+    if (handle.kind === "file") this.#uncountHandle(handle);
     this.unpin(inode);
   }
 

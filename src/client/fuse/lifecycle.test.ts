@@ -25,7 +25,7 @@ function temporaryDirectory(): string {
   return fs.mkdtempSync(join(tmpdir(), "kiseki-mount-"));
 }
 
-/** A script that reads a file with one read(2) and prints the errno, or 0. SIGALRM interrupts it every 0.2 s. */
+/** A script that reads a file with one read(2) and prints the errno, or 0. Its flags bypass the page cache. SIGALRM interrupts it every 0.2 s. */
 const INTERRUPTED_READER = `
 #include <errno.h>
 #include <fcntl.h>
@@ -39,7 +39,7 @@ int main(int argc, char **argv) {
   struct sigaction a = { .sa_handler = nothing };
   struct itimerval t = { .it_value = { .tv_usec = 200000 }, .it_interval = { .tv_usec = 200000 } };
   if (argc < 2) return 1;
-  int fd = open(argv[1], O_RDONLY | 040000);
+  int fd = open(argv[1], O_RDWR | O_APPEND);
   if (fd < 0) return 2;
   sigaction(SIGALRM, &a, 0);
   setitimer(ITIMER_REAL, &t, 0);

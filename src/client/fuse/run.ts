@@ -5,6 +5,7 @@
  *   ops/           the operation table, which maps each request to a Vfs call
  *   wire/          INIT negotiation, request decoding and reply encoding
  *   invalidate/    keeps the kernel's dentry, attribute and page caches coherent with other mounts
+ *   size/          keeps the kernel's size of each open file right
  *   lookahead/     has a directory listed when its files are looked up one by one
  *   passthrough/   lets the kernel read staged files directly
  *
@@ -34,6 +35,8 @@ import { MountError } from "./setup/mount-error.ts";
 import { mountFailure, withFusermountOutput } from "./setup/mount-failure.ts";
 import { detachAsUser, prepareMountpoint, SUBTYPE } from "./setup/mountpoint.ts";
 import { raiseReadAhead } from "./setup/tuning.ts";
+import { Probe } from "./size/probe.ts";
+import { ProbePool } from "./size/probe-pool.ts";
 
 export interface MountOptions extends SessionSettings {
   /** A directory, whose path is resolved; or the name of a passed device, which this process has as PASSED_FD. */
@@ -100,13 +103,15 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
   } else device.adopt(handed.device, handed.init, handed.hasNewRequests);
 
   using lister = new ListerProcess(mountpoint, log);
+  using probePool = isPassed ? null : new ProbePool(mountpoint, log);
+  const probe = new Probe(probePool, log);
   const onStarted = (): void => {
     if (handed === null) raiseReadAhead(mountpoint, log, options.readAheadBytes);
     options.onReady?.({ mountpoint, kernelCache: session.context.notifier, handable: new Handable(session) });
   };
   const passed = isPassed ? { readOnly: options.readOnly === true, isNew: handed === null } : null;
   const deviceNumber = mountAt(mountpoint)?.device ?? null;
-  const parts = { device, vfs, lister, isAdopted: handed !== null, passed, deviceNumber, onStarted };
+  const parts = { device, vfs, lister, probe, isAdopted: handed !== null, passed, deviceNumber, onStarted };
   await using session: FuseSession = new FuseSession(parts, options);
   if (incomingHandover !== null && handed !== null) {
     session.adopt(handed, incomingHandover.backingFile);

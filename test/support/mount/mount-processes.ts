@@ -7,10 +7,11 @@ const EXIT_POLL_MS = 20;
 /** The subcommand that starts a mount's supervisor. */
 const SUPERVISOR = "mount-keeper";
 const LISTER = "mount-lister";
+const PROBE = "mount-probe";
 
 /** Pids of living processes that serve a mount of exactly this directory. */
 export function mountProcesses(path: string): number[] {
-  return processesOf(path, (command) => command !== SUPERVISOR && command !== LISTER);
+  return processesOf(path, (command) => ![SUPERVISOR, LISTER, PROBE].includes(command));
 }
 
 export function supervisorProcesses(path: string): number[] {

@@ -3,10 +3,12 @@
  * appends have their final offset. ../read then finds the bytes.
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { RANGE_END } from "#common/protocol/model/byte-ranges.ts";
+import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { MountLocks } from "../locks/mount-locks.ts";
 import { FsError, isStale } from "../posix/errno.ts";
-import type { Caller, Offset, ReadResult } from "../posix/vfs.ts";
+import { after, type Caller, type Offset, type ReadResult, UNSEEN_PID } from "../posix/vfs.ts";
 import { DISPLACED, type FileReader, isDisplaced } from "../read/reader.ts";
 import { commitBeforeRead, meetsProvisional, placeAppended } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
@@ -14,6 +16,9 @@ import { type OpenFile, requireLocksKept } from "./open-file.ts";
 
 /** A read fails with EINTR if it lasts this long after a signal: the node is probably down, and Ctrl-C should return to the prompt. */
 const INTERRUPTED_READ_MS = 1_000;
+/** A range can be recalled before the inode has arrived. A node at its limit, or an outage, never gives one. */
+const LEASE_TRIES_MAX = 4;
+const MOUNT_ITSELF: Caller = { uid: 0, gid: 0, pid: UNSEEN_PID, umask: 0, onInterrupt: () => undefined };
 
 export class FileReads {
   readonly #namespace: NamespaceCache;
@@ -32,15 +37,45 @@ export class FileReads {
   cachedContent({ inode, isWritable, isDirect }: OpenFile, maxBytes: number): ReadResult | null {
     // Even a write-only handle can lock pages, by fadvise(2), until this thread has replied to their READ.
     if (inode.openCount > 1) return null;
-    if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes || inode.inKernel.mayLag) return null;
+    if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes) return null;
+    if (inode.inKernel.hasChangedElsewhere || (inode.inKernel.bounds?.atMost ?? 0) > inode.size) return null;
     if (inode.isLocked || inode.needsFlush || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
       return null;
+    inode.inKernel.wasRead = true;
     return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
   }
 
+  /** See SharedVfs.leaseEnd. */
+  async leaseEnd(inode: Inode): Promise<void> {
+    for (let tries = 0; tries < LEASE_TRIES_MAX && inode.isShared; tries++) {
+      const leasing = this.#namespace.order.beforeRead(inode, MOUNT_ITSELF, inode.size, RANGE_END);
+      if (!(leasing instanceof Promise)) break;
+      await leasing;
+    }
+    inode.inKernel.noteGlimpse(0);
+  }
+
   read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
-    if (caller.isCached !== true) return this.#readInOrder(handle, caller, offset, size);
-    return handle.inode.inKernel.read(this.#namespace.kernel, caller, offset, size, () => this.#readInOrder(handle, caller, offset, size));
+    const { inode, isDirect } = handle;
+    const result = this.#readInOrder(handle, caller, offset, size);
+    if (!inode.content.isMappable && !inode.content.isDirty) return result;
+    const merged = after(result, (read) =>
+      inode.content.mayNeedMerge(offset, size) ? this.#readMerged(read, handle, caller, offset, size) : read,
+    );
+    return after(merged, (read) => {
+      // A mapping of an O_DIRECT descriptor fills pages like any other.
+      if (isDirect && caller.isCached === true) inode.content.noteCached(offset, size);
+      return read;
+    });
+  }
+
+  /** Repeats a read after the flush that merges a mapping's pages with other mounts' changes. fsync and close report a failure of that. */
+  async #readMerged(unmerged: ReadResult, handle: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
+    const { inode } = handle;
+    unmerged.release?.();
+    const flushing = this.#namespace.unlessOutage(() => this.#writer.flush(this.#namespace, inode, false).catch(() => undefined));
+    await this.#namespace.whileReadWaits(inode, caller, offset, size, Promise.resolve(flushing));
+    return await this.#readInOrder(handle, caller, offset, size);
   }
 
   #readInOrder(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {

@@ -45,6 +45,9 @@ const REGIONS_PER_WALK = 8;
 /** The limit of one copy_file_range call. It changes at most two regions, which bounds the delta (COMMIT_CHUNKS_MAX). The caller loops. */
 export const COPY_MAX_BYTES = REGION_BYTES;
 
+/** Returns the stored attributes as the truncate changes them. */
+type Finish = (attributes: InodeAttributes) => Promise<InodeAttributes>;
+
 /** Sets a file's size, together with the rest of the setattr. The caller holds the inode's lock. */
 export async function truncate(
   namespace: NamespaceCache,
@@ -66,9 +69,9 @@ export async function truncate(
   const { pending, stored } = inode;
   let isUncontended = false;
   let followsKernel = false;
-  const finish = (attributes: InodeAttributes): InodeAttributes => {
-    if (inode.inKernel.mayLag && size < inode.stored.size && change.mayBeRollback?.() === true)
-      throw new FsError("EIO", `inode ${inode.ino}: not truncated after a failed O_DIRECT write, because another mount has written it`);
+  const finish: Finish = async (attributes) => {
+    if (inode.inKernel.hasChangedElsewhere && size !== inode.size && (await change.isRollback?.()) === true)
+      throw new FsError("EIO", `inode ${inode.ino}: not truncated after a failed write, because another mount has changed it`);
     followsKernel = size === 0 || inode.inKernel.arePagesCurrent;
     const time = now();
     const merged = applyPending(attributes, { ...pending, mtime: time, ctime: time });
@@ -83,7 +86,7 @@ export async function truncate(
     return done;
   };
   // Buffered writes are cut only once the commit has succeeded. Freezing keeps them apart from writes that arrive meanwhile.
-  const cutsDirty = size < content.active.end;
+  const cutsDirty = size < content.active.end || content.active.bases.size > 0;
   if (cutsDirty) content.freeze();
   try {
     if (size === 0) await cutAll(namespace, inode, finish, outcome);
@@ -99,24 +102,19 @@ export async function truncate(
   content.noteZeroed(size, FILE_MAX_BYTES);
   writer.space.unreserve(inode, size, FILE_MAX_BYTES);
   // The kernel truncates its own pages, and the remaining ones stay as valid as they were.
-  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
   inode.resetPending(content.active.isEmpty ? null : { size: content.active.end });
   if (inode.pending === null) writer.untrack(inode);
   placeAppended(namespace, inode);
 }
 
-async function cutAll(
-  namespace: NamespaceCache,
-  inode: Inode,
-  finish: (attributes: InodeAttributes) => InodeAttributes,
-  outcome: Outcome,
-): Promise<void> {
+async function cutAll(namespace: NamespaceCache, inode: Inode, finish: Finish, outcome: Outcome): Promise<void> {
   const applied = (): void => {
     inode.content.wipe();
     inode.content.allRegionsKnown = true;
   };
-  await changeInode(namespace, inode, () => {
-    const attributes = finish(inode.stored);
+  await changeInode(namespace, inode, async () => {
+    const attributes = await finish(inode.stored);
     attributes.allocated = 0;
     attributes.regionGenerations = NO_REGIONS;
     return { attributes, deletePrefixes: [regionPrefix(inode.number)], applied, ...outcome };
@@ -127,30 +125,19 @@ async function cutAll(
 type Outcome = Pick<InodeChange, "buffered" | "request">;
 
 /** Shortens the file in steps while more regions lie beyond `size` than one delta can drop. Each step leaves a valid, shorter file. */
-async function cutFarTail(
-  namespace: NamespaceCache,
-  inode: Inode,
-  size: Offset,
-  finish: (attributes: InodeAttributes) => InodeAttributes,
-): Promise<void> {
+async function cutFarTail(namespace: NamespaceCache, inode: Inode, size: Offset, finish: Finish): Promise<void> {
   if (regionOf(inode.stored.size) - regionOf(size) <= REGIONS_PER_DELTA) return;
   const regions: number[] = [];
   for await (const { region } of walkRegions(namespace, inode, regionOf(size) + 1)) regions.push(region);
   while (regions.length > REGIONS_PER_DELTA) {
     const [first] = regions.splice(-REGIONS_PER_DELTA);
     const shorter = offsetInRegion(first as number, 0);
-    await cutTail(namespace, inode, shorter, (attributes) => ({ ...finish(attributes), size: shorter }));
+    await cutTail(namespace, inode, shorter, async (attributes) => ({ ...(await finish(attributes)), size: shorter }));
   }
 }
 
 /** Drops the stored extents from `size` on, if any, and sets the size. */
-async function cutTail(
-  namespace: NamespaceCache,
-  inode: Inode,
-  size: Offset,
-  finish: (attributes: InodeAttributes) => InodeAttributes,
-  outcome: Outcome = {},
-): Promise<void> {
+async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, finish: Finish, outcome: Outcome = {}): Promise<void> {
   const { content } = inode;
   const lastRegion = regionOf(size);
   const within = withinRegion(size);
@@ -161,7 +148,7 @@ async function cutTail(
   };
   await changeInode(namespace, inode, async () => {
     cut = null;
-    if (size >= inode.stored.size) return { attributes: finish(inode.stored), applied, ...outcome };
+    if (size >= inode.stored.size) return { attributes: await finish(inode.stored), applied, ...outcome };
     let { allocated } = inode.stored;
     const deletes: Uint8Array[] = [];
     const firstGone = within === 0 ? lastRegion : lastRegion + 1;
@@ -172,7 +159,7 @@ async function cutTail(
       }
     }
     const puts: PlainPut[] = [];
-    const attributes = finish(inode.stored);
+    const attributes = await finish(inode.stored);
     attributes.regionGenerations = generationsBelow(attributes.regionGenerations, firstGone);
     if (within > 0) {
       await loadRegionList(namespace, inode, [lastRegion]);
@@ -264,7 +251,7 @@ async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inod
     if (size > attributes.size) [attributes.size, attributes.generation] = [size, nextGeneration(attributes.generation)];
     return { attributes, request: caller.request ?? 0 };
   });
-  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
 }
 
 /**
@@ -350,7 +337,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
     return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes, applied };
   });
   // The kernel drops the pages of the range itself.
-  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
   return next;
 }
 
@@ -359,6 +346,7 @@ export async function seek(namespace: NamespaceCache, inode: Inode, offset: Offs
   const { size } = inode;
   if (offset >= size) throw new FsError("ENXIO");
   if (whence !== Whence.SEEK_DATA && whence !== Whence.SEEK_HOLE) throw new FsError("EINVAL");
+  if (inode.hidesHoles) return whence === Whence.SEEK_DATA ? offset : size;
   let position = offset;
   for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
     const regionStart = offsetInRegion(region, 0);

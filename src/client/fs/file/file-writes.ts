@@ -25,7 +25,7 @@ import { setsSetId } from "../inodes/owner-change.ts";
 import { ATTRIBUTES } from "../inodes/write-order.ts";
 import { FsError } from "../posix/errno.ts";
 import { addOffset } from "../posix/offsets.ts";
-import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
+import { after, type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
 import { commitAppend, commitBeforeWrite, followsAppends, isWatched } from "../write/appends.ts";
 import { DirectCommits } from "../write/direct-commits.ts";
 import type { FileWriter } from "../write/file-writer.ts";
@@ -50,13 +50,13 @@ export class FileWrites {
     if (isDirect) written = this.#direct.after(inode, written);
     if (append && isWatched(this.#namespace, inode, caller, data.length))
       written = commitAppend(this.#namespace, this.#writer, inode, written);
-    return caller.isWriteback === true ? written : inode.inKernel.write(this.#namespace.kernel, caller, offset, written);
+    return written;
   }
 
   #write(inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
     requireKept(inode);
     requireMayWrite(inode, append);
-    if (append) inode.beginAppend(caller.mayContinue === true);
+    if (append) inode.content.appendMayContinueAtMs = caller.mayContinue === true ? performance.now() : null;
     const mayMove = !append && followsAppends(this.#namespace, inode, caller, offset, data.length);
     if (mayMove || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
       return this.#prepareAndWrite(inode, caller, offset, this.#writer.waiting.copy(data), append);
@@ -112,7 +112,7 @@ export class FileWrites {
     await this.#dropCapabilities(inode);
     await this.#namespace.order.collect(inode, rangeAt(change.size ?? 0));
     await this.#cutting(inode, () => truncate(this.#namespace, this.#writer, inode, caller, change));
-    await inode.inKernel.truncated(change.size ?? 0);
+    inode.inKernel.noteTruncate();
     await this.#invalidateIfModeChanged(inode, mode);
   }
 
@@ -143,6 +143,13 @@ export class FileWrites {
       if (!inode.isRegular) throw new FsError(inode.isDirectory ? "EISDIR" : "EINVAL");
       return this.truncate(inode, caller, change).then(() => inode);
     }
+    // A later writeback of a mapping's earlier changes would replace the time. An invalidation makes the kernel write them back now.
+    if (typeof change.mtime === "object" && inode.isRegular && inode.content.isMappable)
+      return after(this.#namespace.kernel?.invalidateInode(inode.ino), () => this.#setattr(inode, caller, change));
+    return this.#setattr(inode, caller, change);
+  }
+
+  #setattr(inode: Inode, caller: Caller, change: SetAttr): MaybePromise<Inode> {
     // A writer that sets times and modes before it closes (tar, cp, rsync) has them committed with its data.
     if (
       inode.isRegular &&
@@ -206,13 +213,13 @@ export class FileWrites {
     await this.#writer.compactor.yieldSpace(this.#namespace, () =>
       this.#cutting(inode, () => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length)),
     );
-    const end = addOffset(offset, length);
-    if ((mode & FallocateMode.KEEP_SIZE) === 0) await inode.inKernel.extended(this.#namespace.kernel, end, end);
     await this.#invalidateIfModeChanged(inode, before);
   }
 
   async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
     if (inode.isGone) throw new FsError("ESTALE");
+    // With writeback_cache, the kernel's dirty pages can also lie beyond the end that this mount knows.
+    if (inode.inKernel.bufferingWriters > 0) await this.#namespace.kernel?.invalidateInode(inode.ino);
     await this.#namespace.unlessOutage(async () => await this.#namespace.order.collect(inode, rangeAt(offset)));
     await this.#writer.flush(this.#namespace, inode, false);
     return await seek(this.#namespace, inode, offset, whence);

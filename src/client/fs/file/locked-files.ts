@@ -43,7 +43,7 @@ export class LockedFiles implements LockedContent {
     }
     const { generation } = inode.stored;
     await this.#namespace.kernel?.invalidateInode(inode.ino);
-    inode.inKernel.pagesMatch(generation);
+    inode.inKernel.markPagesCurrent(generation);
   }
 
   async giveUp(number: number): Promise<boolean> {

@@ -1,22 +1,18 @@
 /**
  * The part of an Inode that only this mount has, and that keeps it from being evicted: its open handles, its uncommitted attributes, its
- * reserved ranges and its lock. Only these methods change them. The dirty bytes are in file-content.ts.
+ * reserved ranges and its lock. The dirty bytes are in file-content.ts.
  */
 import type { Timestamp } from "../posix/clock.ts";
 import { maxOffset } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
-import { ExtentMap } from "../records/extent-map.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
-
-/** Reserved ranges per file. A write into the middle of a range splits it; at this limit the written part stays reserved instead. */
-const RANGES_MAX = 4_096;
+import type { ReservedRanges } from "./reserved-ranges.ts";
 
 export class DirtyState {
+  /** The ranges that fallocate(2) has reserved. ../space/reservations.ts pays for them, and changes them. */
+  reserved: ReservedRanges | null = null;
   #openCount = 0;
   #pending: PendingAttributes | null = null;
-  #appendMayContinueAtMs: number | null = null;
-  #reserved: ExtentMap<null> | null = null;
-  #reservedBytes = 0;
   /** Resolves when the last queued change of the inode's record has finished. */
   #lock: Promise<unknown> | null = null;
   #lockDepth = 0;
@@ -80,54 +76,9 @@ export class DirtyState {
     if (this.#pending?.size !== undefined) this.#pending.size = end;
   }
 
-  /** performance.now() of the last append, if it may have been only the first part of a write(2). */
-  get appendMayContinueAtMs(): number | null {
-    return this.#appendMayContinueAtMs;
-  }
-
-  beginAppend(mayContinue: boolean): void {
-    this.#appendMayContinueAtMs = mayContinue ? performance.now() : null;
-  }
-
-  // ---- fallocate: ../space/reservations.ts pays for the ranges ----
-
   /** Unwritten bytes that fallocate(2) has reserved. */
   get reservedBytes(): number {
-    return this.#reservedBytes;
-  }
-
-  get reservedRanges(): [start: number, end: number][] {
-    return (this.#reserved?.extents ?? []).map(({ start, end }) => [start, end]);
-  }
-
-  /** The reserved bytes in [start, end). */
-  reservedIn(start: number, end: number): number {
-    let bytes = 0;
-    const ranges = this.#reserved;
-    if (ranges === null) return 0;
-    for (let i = ranges.indexAfter(start); i < ranges.extents.length; i++) {
-      const range = ranges.extents[i];
-      if (range === undefined || range.start >= end) break;
-      bytes += Math.min(end, range.end) - Math.max(start, range.start);
-    }
-    return bytes;
-  }
-
-  reserve(start: number, end: number): void {
-    this.#reserved ??= new ExtentMap();
-    // Using the position as the offset merges adjacent ranges.
-    this.#reserved.set(start, end, null, start);
-    this.#reservedBytes = this.#reserved.coveredBytes;
-  }
-
-  unreserve(start: Offset, end: Offset): void {
-    const ranges = this.#reserved;
-    if (ranges === null || typeof start !== "number") return;
-    const last = typeof end === "number" ? end : Number.MAX_SAFE_INTEGER;
-    const at = ranges.at(start);
-    if (ranges.extents.length >= RANGES_MAX && at !== undefined && at.start < start && at.end > last) return;
-    ranges.clear(start, last);
-    this.#reservedBytes = ranges.coveredBytes;
+    return this.reserved?.bytes ?? 0;
   }
 
   // ---- lock ----

@@ -5,6 +5,7 @@
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { addOffset, distance, maxOffset, offsetInRegion, REGION_BYTES, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
+import type { ByteSpan } from "../posix/size-bounds.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { inlineBytes, type StoredMap } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
@@ -16,6 +17,9 @@ import { Segment, type Source } from "./segment.ts";
 const ALIGN_AFTER_BYTES = CHUNK_MAX_BYTES / 4;
 /** A file that is written sequentially beyond this size is rarely read back soon, and would evict the data that is: a checkpoint. */
 export const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
+
+/** The largest page of any supported kernel. */
+const LARGEST_PAGE_BYTES = 64 * 1024;
 
 /** A range in which a flush has merged another mount's bytes. The kernel still has `cached` there. */
 export interface MergedRange {
@@ -39,7 +43,7 @@ export class DirtyLayer {
   bytes = 0;
   /** The number of writes. Each may add extents to a region's record. */
   writes = 0;
-  /** One past the last dirty byte of the file. */
+  /** The least size that these writes give the file. A mapping cannot extend a file, so its pages do not count. */
   end: Offset = 0;
   /** Bytes from this offset on were written with O_APPEND. They belong at the end of the file as it is at commit time. */
   appendFrom: Offset | null = null;
@@ -83,11 +87,18 @@ export class DirtyLayer {
     }
     this.open = null;
     if (this.end > size) this.end = size;
+    // Later appends would otherwise keep their distance from this offset, behind a gap of zeros.
+    if (this.appendFrom !== null && this.appendFrom >= size) this.appendFrom = null;
+  }
+
+  /** Drops the mapped pages that another mount's truncate to `size` has cut off. */
+  dropMappedBeyond(size: Offset): void {
+    this.truncate(maxOffset(size, this.end));
   }
 
   /** Shifts everything at or after `from` by `bytes`. */
   move(from: Offset, bytes: number): void {
-    const { end } = this;
+    const { end, appendFrom } = this;
     if (end <= from) return;
     const moved: { position: Offset; length: number; source: Source; offset: number }[] = [];
     for (const [region, map] of this.regions) {
@@ -108,7 +119,7 @@ export class DirtyLayer {
         done += stop - start;
       }
     }
-    if (this.appendFrom !== null) this.appendFrom = addOffset(this.appendFrom, bytes);
+    if (appendFrom !== null) this.appendFrom = addOffset(appendFrom, bytes);
     this.end = addOffset(end, bytes);
   }
 }
@@ -153,8 +164,12 @@ export class FileContent {
   readerCount = 0;
   /** A reader on this mount has needed an append to be committed. */
   areAppendsRead = false;
+  /** performance.now() of the last append, if it may have been only the first part of a write(2). */
+  appendMayContinueAtMs: number | null = null;
   #isHidden = false;
   #mappableCount = 0;
+  /** Stored extents were forgotten while mapped pages may have been based on them. */
+  #hasDroppedBase = false;
   #stalePages: StalePages | null = null;
 
   constructor(memory: ContentMemory) {
@@ -251,6 +266,7 @@ export class FileContent {
 
   /** Another mount changed the content. */
   forgetStored(): void {
+    this.#hasDroppedBase = this.#mappableCount > 0 || this.isDirty;
     if (this.#mappableCount > 0) this.#rememberCached();
     this.changes++;
     for (const region of [...this.#stored.keys()]) this.#drop(region);
@@ -333,7 +349,7 @@ export class FileContent {
    * Buffers a write. `cells` are enough pinned cells for the data; unused ones stay in the array.
    * Returns the single-run segments that are complete and can be uploaded already.
    */
-  write(offset: Offset, data: Uint8Array, cells: number[], arena: BlockArena): Segment[] {
+  write(offset: Offset, data: Uint8Array, cells: number[], arena: BlockArena, mayExtend = true): Segment[] {
     const complete: Segment[] = [];
     if (this.#ownActive().isEmpty) this.dirtySinceMs = performance.now();
     this.#active.writes++;
@@ -358,7 +374,7 @@ export class FileContent {
         }
       }
     }
-    this.#active.end = maxOffset(this.#active.end, addOffset(offset, data.length));
+    if (mayExtend) this.#active.end = maxOffset(this.#active.end, addOffset(offset, data.length));
     return complete;
   }
 
@@ -531,6 +547,30 @@ export class FileContent {
       const base = offsetInRegion(region, 0);
       map.clear(distance(base, offset, REGION_BYTES), distance(base, end, REGION_BYTES));
     }
+  }
+
+  /** Records that the kernel alone may zero these bytes of its last page. Zeros there are then no change by the application. */
+  noteZeroedByKernel({ start: offset, end }: ByteSpan): void {
+    if (this.#mappableCount === 0) return;
+    this.#stalePages ??= new StalePages();
+    for (const { region, start, end: stop } of regionSpans(offset, distance(offset, end, LARGEST_PAGE_BYTES)))
+      setBase(this.#stalePages.of(region), start, stop, null);
+  }
+
+  /** Whether the range has written-back pages whose untouched bytes another mount may have changed. Only a flush merges them. */
+  mayNeedMerge(offset: Offset, length: number): boolean {
+    if (!this.#hasDroppedBase) return false;
+    return regionSpans(offset, length).some(({ region, start, end }) =>
+      [this.#active, this.#frozen].some((layer) => {
+        const bases = layer?.bases.get(region);
+        return (bases?.extents[bases.indexAfter(start)]?.start ?? end) < end;
+      }),
+    );
+  }
+
+  /** See DirtyLayer. A running flush does the same for its layer. */
+  dropMappedBeyond(size: Offset): void {
+    if (this.#active.bases.size > 0) this.#active.dropMappedBeyond(size);
   }
 
   /** Before an ordinary write: all of its bytes are the application's. */

@@ -5,12 +5,12 @@
 import type { FileId } from "#client/crypto/file-id.ts";
 import { fileIdTag } from "#client/crypto/file-id.ts";
 import type { Counters } from "#common/protocol/messages.ts";
-import { isLater } from "../posix/clock.ts";
+import { isLater, now } from "../posix/clock.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";
 import { type Attr, type Name, type Offset, STAT_BLOCK_BYTES } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
-import { applyPending } from "../records/pending-attributes.ts";
+import { applyPending, areTimesOvertaken, type PendingAttributes, withLaterTimes } from "../records/pending-attributes.ts";
 import { aclSummaryOf, birthUsOf, isDevice } from "../records/spare-fields.ts";
 import type { LoadedInode, Xattrs } from "../shard/loaded.ts";
 import { PROVISIONAL_MIN } from "../shard/write-behind.ts";
@@ -171,8 +171,9 @@ export class Inode extends DirtyState implements Attr {
     if (loaded.version < this.#version && !wasCorrupt) return;
     if (loaded.version !== this.#version || wasCorrupt) {
       if (wasCorrupt || loaded.attributes.generation !== this.#stored.generation) this.#content?.forgetStored();
+      if (loaded.attributes.size < this.#stored.size) this.#content?.dropMappedBeyond(loaded.attributes.size);
       if (wasCorrupt) this.#regionPlace = null;
-      if (this.isRegular) this.inKernel.changedElsewhere(loaded.attributes);
+      if (this.isRegular) this.inKernel.noteForeignChange(loaded.attributes);
       if (loaded.attributes.uid !== this.#stored.uid || loaded.attributes.gid !== this.#stored.gid) {
         this.#ownerChange = noteOwnerChange(this.#ownerChange, this.uid);
         if (this.pending !== null) this.resetPending(pendingAfterOwnerChange(this.pending, this.#stored, loaded.attributes));
@@ -185,7 +186,7 @@ export class Inode extends DirtyState implements Attr {
     if (loaded.region0 !== null) this.content.adoptStored(0, loaded.region0);
     this.#validity = loaded.leased ? "leased" : "unleased";
     this.#fetchedAtMs = nowMs;
-    if (loaded.leased) this.#inKernel?.leased();
+    if (loaded.leased) this.#inKernel?.noteLease();
   }
 
   /** A corrupt inode is never valid in the cache. Every use refetches it, so a repair shows at once. */
@@ -230,6 +231,7 @@ export class Inode extends DirtyState implements Attr {
 
   override closed(): void {
     super.closed();
+    if (this.openCount === 0) this.#inKernel?.releaseTimes();
     // There is no handle left to fence after a restart.
     if (this.openCount === 0 && this.#committedSeq > 0) this.#memory.notes?.committed(this.ino, 0);
   }
@@ -248,7 +250,7 @@ export class Inode extends DirtyState implements Attr {
   /** The node has granted a lease with the commit that committed() has just applied. */
   leaseGranted(): void {
     this.#validity = this.isStale ? "leased-stale" : "leased";
-    this.#inKernel?.glimpsed(0);
+    this.#inKernel?.noteGlimpse(0);
   }
 
   #loseLease(): void {
@@ -451,7 +453,7 @@ export class Inode extends DirtyState implements Attr {
     this.#content?.wipe();
     this.#regionPlace = null;
     this.#xattrs = null;
-    this.#inKernel?.pagesUnknown();
+    this.#inKernel?.markPagesUnknown();
   }
 
   /** All of the file's extents are cached. Their chunks outlive the file by the node's grace period. */
@@ -503,11 +505,6 @@ export class Inode extends DirtyState implements Attr {
     return this.#content !== null;
   }
 
-  /** For a newly created file: marks every region as known to be empty. */
-  contentIsNew(): void {
-    this.content.allRegionsKnown = true;
-  }
-
   get directory(): Directory {
     this.#directory ??= new Directory(this.#memory.directories);
     return this.#directory;
@@ -517,9 +514,17 @@ export class Inode extends DirtyState implements Attr {
     return this.#directory;
   }
 
+  /** The pending attributes, whose times give way to those of another mount's later change. A time in the future is a wrong clock's. */
+  get #ordered(): PendingAttributes | null {
+    const { pending } = this;
+    if (pending === null || !areTimesOvertaken(pending, this.#stored)) return pending;
+    const { sec, nsec } = now();
+    return isLater(this.#stored.ctimeSec, this.#stored.ctimeNsec, sec, nsec) ? pending : withLaterTimes(pending, this.#stored);
+  }
+
   /** The attributes with the pending changes applied, as the next commit stores them. */
   merged(): InodeAttributes {
-    const { pending } = this;
+    const pending = this.#ordered;
     if (pending === null) return { ...this.#stored };
     const merged = applyPending(this.#stored, pending);
     if (pending.size !== undefined) merged.size = maxOffset(merged.size, pending.size);
@@ -561,9 +566,15 @@ export class Inode extends DirtyState implements Attr {
     return pending === undefined || this.#content?.isHidden === true ? this.#stored.size : maxOffset(this.#stored.size, pending);
   }
 
+  /** Whether the file may have holes that dirty pages in the kernel have filled. cp and tar skip a hole, so it must show none. */
+  get hidesHoles(): boolean {
+    return this.#inKernel?.mayHaveFilledHoles === true && this.#stored.allocated < this.size;
+  }
+
   get blocks(): number {
     const added = this.#content?.isDirty === true ? this.#content.newBytes : 0;
-    return Math.ceil((this.#stored.allocated + added + this.reservedBytes) / STAT_BLOCK_BYTES);
+    const bytes = this.#stored.allocated + added + this.reservedBytes;
+    return Math.ceil(Math.max(bytes, this.hidesHoles ? Number(this.size) : 0) / STAT_BLOCK_BYTES);
   }
 
   get atimeSec(): number {
@@ -581,11 +592,11 @@ export class Inode extends DirtyState implements Attr {
   }
 
   get mtimeSec(): number {
-    return this.pending?.mtime?.sec ?? this.#bumped?.mtimeSec ?? this.#stored.mtimeSec;
+    return this.#ordered?.mtime?.sec ?? this.#bumped?.mtimeSec ?? this.#stored.mtimeSec;
   }
 
   get mtimeNsec(): number {
-    return this.pending?.mtime?.nsec ?? this.#bumped?.mtimeNsec ?? this.#stored.mtimeNsec;
+    return this.#ordered?.mtime?.nsec ?? this.#bumped?.mtimeNsec ?? this.#stored.mtimeNsec;
   }
 
   get #bumpedLast(): Counters | null {
@@ -595,11 +606,11 @@ export class Inode extends DirtyState implements Attr {
   }
 
   get ctimeSec(): number {
-    return this.pending?.ctime?.sec ?? this.#bumpedLast?.mtimeSec ?? this.#stored.ctimeSec;
+    return this.#ordered?.ctime?.sec ?? this.#bumpedLast?.mtimeSec ?? this.#stored.ctimeSec;
   }
 
   get ctimeNsec(): number {
-    return this.pending?.ctime?.nsec ?? this.#bumpedLast?.mtimeNsec ?? this.#stored.ctimeNsec;
+    return this.#ordered?.ctime?.nsec ?? this.#bumpedLast?.mtimeNsec ?? this.#stored.ctimeNsec;
   }
 }
 

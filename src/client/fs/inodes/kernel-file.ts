@@ -1,10 +1,10 @@
-/** What the kernel knows of one file: the generation of its cached pages, and its size. */
-import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import { addOffset, maxOffset, minOffset } from "../posix/offsets.ts";
-import { type Attr, after, type Caller, copyAttr, type KernelCache, type Offset, type ReadResult } from "../posix/vfs.ts";
+/** What the kernel may have cached of one file, and the attributes that it is shown. */
+import type { KernelView } from "../posix/kernel-view.ts";
+import { maxOffset } from "../posix/offsets.ts";
+import { type ByteSpan, SizeBounds } from "../posix/size-bounds.ts";
+import { type Attr, copyAttr, type Offset } from "../posix/vfs.ts";
 import type { InodeAttributes } from "../records/inode-record.ts";
-import { KernelSize } from "./kernel-size.ts";
-import { CallsInKernel, ZeroedPages } from "./zeroed-pages.ts";
+import type { FileContent } from "./file-content.ts";
 
 const NO_GENERATION = -1;
 
@@ -12,124 +12,117 @@ const NO_GENERATION = -1;
 interface CachedFile extends Attr {
   readonly stored: InodeAttributes;
   readonly openCount: number;
-  readonly content: { readonly readerCount: number };
+  readonly content: Pick<FileContent, "isMappable" | "noteZeroedByKernel">;
 }
 
-type Access = Pick<Attr, "mode" | "uid" | "gid">;
-
-/** Of a file whose size has changed without the kernel. */
-interface Lag {
-  readonly size: KernelSize;
-  readonly zeroed: ZeroedPages;
-  /** As in the last reply to a stat or a check of permissions. */
-  access: Access;
-}
-
-export class KernelFile {
-  /** It may cache pages that no recall would invalidate. */
+export class KernelFile implements KernelView {
+  /** The kernel may cache pages that no recall would invalidate. */
   hasUnleasedPages = false;
+  access: KernelView["access"] = null;
+  wasRead = false;
+  hasCachedWriters = false;
+  /** Open writable handles whose writes the kernel buffers (writeback_cache). */
+  bufferingWriters = 0;
   readonly #file: CachedFile;
   #generation = NO_GENERATION;
-  #lag: Lag | null = null;
+  #bounds: SizeBounds | null = null;
+  #hasChangedElsewhere = false;
   /** The end of other mounts' buffered writes, as of the last glimpse. */
   #glimpsedSize: Offset = 0;
   #truncates = 0;
-  #knownCalls: CallsInKernel | null = null;
+  /** The attributes of the last glimpse while the file is open, and the number of flushes that may follow it without any new write. */
+  #heldTimes: { readonly attr: Attr; readonly flushes: number } | null = null;
 
   constructor(file: CachedFile) {
     this.#file = file;
   }
 
+  get openCount(): number {
+    return this.#file.openCount;
+  }
+
+  // ---- attributes ----
+
+  get shown(): Attr {
+    return this.show(this.#file);
+  }
+
+  /** The attributes for a reply. A size below the glimpsed one would make the kernel cut the file under a concurrent read. */
+  show(attr: Attr): Attr {
+    const size = maxOffset(this.#file.size, this.#glimpsedSize);
+    const held = this.#heldFor(attr);
+    if (held === attr && size === attr.size) return attr;
+    return { ...copyAttr(attr), size, mtimeNsec: held.mtimeNsec, ctimeNsec: held.ctimeNsec };
+  }
+
+  /**
+   * The flush of an earlier write adds a nanosecond to a later write's times (../records/pending-attributes.ts). A glimpse has included
+   * that write already, so its times stay while the file is open. Otherwise tar would find that an idle file has changed under it.
+   */
+  holdTimes(attr: Attr, flushes: number): void {
+    if (this.openCount > 0 && this.#heldFor(attr) === attr) this.#heldTimes = { attr, flushes };
+  }
+
+  releaseTimes(): void {
+    this.#heldTimes = null;
+  }
+
+  #heldFor(attr: Attr): Attr {
+    if (this.#heldTimes === null) return attr;
+    const { attr: held, flushes } = this.#heldTimes;
+    const addedNs = Math.max(Math.abs(attr.mtimeNsec - held.mtimeNsec), Math.abs(attr.ctimeNsec - held.ctimeNsec));
+    return attr.mtimeSec === held.mtimeSec && attr.ctimeSec === held.ctimeSec && addedNs <= flushes ? held : attr;
+  }
+
   // ---- pages ----
 
-  /** That of the cached pages; -1: none known. */
+  /** The file generation that the kernel's cached pages belong to, or -1 if it is unknown. */
   get generation(): number {
     return this.#generation;
   }
 
-  /** The cached pages belong to the stored generation. */
+  /** Whether the cached pages belong to the stored generation. */
   get arePagesCurrent(): boolean {
     return this.#generation === this.#file.stored.generation;
   }
 
-  pagesMatch(generation = this.#file.stored.generation): void {
+  markPagesCurrent(generation = this.#file.stored.generation): void {
     this.#generation = generation;
   }
 
-  pagesUnknown(): void {
+  markPagesUnknown(): void {
     this.#generation = NO_GENERATION;
   }
 
-  /** All pages that were read so far are being invalidated. */
-  pagesDropped(): void {
-    this.#lag?.zeroed.invalidated();
+  /** FUSE reports neither mmap(2) nor a store into a mapping, so any descriptor that could be mapped counts. */
+  get mayHaveDirtyPages(): boolean {
+    return this.bufferingWriters > 0 || (this.openCount > 0 && this.#file.content.isMappable);
   }
 
-  /** Only then can the kernel zero bytes: see ZeroedPages. */
-  get hasWriters(): boolean {
-    const { openCount } = this.#file;
-    return openCount > 0 && openCount > this.#file.content.readerCount;
+  /** Whether a dirty page may lie over a hole. A mapping gets such a page only from a READ. */
+  get mayHaveFilledHoles(): boolean {
+    return this.bufferingWriters > 0 || (this.wasRead && this.mayHaveDirtyPages);
   }
 
-  get #calls(): CallsInKernel {
-    this.#knownCalls ??= new CallsInKernel();
-    return this.#knownCalls;
-  }
-
-  /** Runs a READ that fills pages. */
-  read(
-    kernel: KernelCache | null,
-    { pid }: Caller,
-    offset: Offset,
-    size: number,
-    read: () => MaybePromise<ReadResult>,
-  ): MaybePromise<ReadResult> {
-    const attempt = this.#lag?.zeroed.attempt ?? null;
-    const reading = attempt === null ? read() : (kernel?.whileReadWaits?.(this.#file.ino, offset, size, attempt) ?? attempt).then(read);
-    const noted = after(reading, (result) => {
-      this.#lag?.zeroed.read(
-        addOffset(
-          offset,
-          result.pieces.reduce((sum, { length }) => sum + length, 0),
-        ),
-      );
-      return result;
-    });
-    if (!this.hasWriters) return noted;
-    this.#calls.usedBy(pid);
-    return noted instanceof Promise ? this.#calls.whileReading(Number(offset) + size, noted) : noted;
-  }
-
-  /** The result of a write(2), once it may have its reply. */
-  write(kernel: KernelCache | null, { pid }: Caller, offset: Offset, written: MaybePromise<number>): MaybePromise<number> {
-    if (this.#lag === null && typeof written === "number") return written;
-    const calls = this.#calls;
-    calls.usedBy(pid);
-    const repaired = after(written, (bytes) => this.extended(kernel, offset, addOffset(offset, bytes))?.then(() => bytes) ?? bytes);
-    if (typeof repaired === "number" && this.#lag?.size.raising === undefined) return repaired;
-    calls.writeBegins();
-    return Promise.resolve(repaired).finally(async () => {
-      await this.#lag?.size.raising;
-      // Later raises no longer count on this write, but one may have begun to.
-      calls.writes--;
-      await this.#lag?.zeroed.behindWrite;
-    });
-  }
-
-  /** For a write or fallocate that has been applied: invalidates the pages that the kernel may have zeroed for it. undefined: there are none. */
-  extended(kernel: KernelCache | null, holeEnd: Offset, end: Offset): Promise<void> | undefined {
-    this.#lag?.size.written(end);
-    const zeroed = this.#lag?.zeroed.extend(holeEnd, end) ?? null;
-    if (zeroed === null) return undefined;
-    this.pagesUnknown();
-    return kernel?.invalidateRange(this.#file.ino, zeroed.start, zeroed.end);
+  noteZeroedByKernel(span: ByteSpan): void {
+    this.#file.content.noteZeroedByKernel(span);
   }
 
   // ---- size ----
 
-  /** False: every change of the size went through the kernel. */
-  get mayLag(): boolean {
-    return this.#lag !== null;
+  get bounds(): SizeBounds | null {
+    return this.#bounds;
+  }
+
+  trackSize(): SizeBounds {
+    this.access ??= this.#file.stored;
+    this.#bounds ??= new SizeBounds(this.#file.size, this.openCount > 0);
+    return this.#bounds;
+  }
+
+  /** Whether the kernel may have missed a change of the file. */
+  get hasChangedElsewhere(): boolean {
+    return this.#hasChangedElsewhere;
   }
 
   /** How often this mount has truncated the file. */
@@ -137,101 +130,42 @@ export class KernelFile {
     return this.#truncates;
   }
 
-  /** The attributes for any reply. A size below the glimpsed one would make the kernel cut the file under a concurrent read. */
-  get shown(): Attr {
-    return this.#withSize(this.#file);
+  #noteForeignSize(size: Offset): void {
+    const bounds = this.trackSize();
+    this.#hasChangedElsewhere = true;
+    bounds.isSettled = false;
+    // The replies about a closed file are not tracked, and any of them may carry this size.
+    if (this.openCount === 0) bounds.include(size);
   }
 
-  #withSize(attr: Attr): Attr {
-    const size = maxOffset(this.#file.size, this.#glimpsedSize);
-    return size === attr.size ? attr : { ...copyAttr(attr), size };
-  }
-
-  #startLag(knownSize: Offset): Lag {
-    const { stored, size, openCount } = this.#file;
-    // Even a flushed write may not have its reply yet.
-    return { size: new KernelSize(openCount > 0 ? 0 : knownSize, size), zeroed: new ZeroedPages(knownSize), access: stored };
-  }
-
-  #mayBe(size: Offset): void {
-    this.#lag?.size.mayBe(size);
-    this.#lag?.zeroed.mayBe(size);
-  }
-
-  /** The kernel may still have the inode from before an eviction or a handover, with any size. */
-  sizeUnknown(): void {
-    this.#lag = this.#startLag(0);
+  /** Records that the kernel may still have the inode from before an eviction or a handover, with any size up to `atMost`. */
+  markSizeUnknown(atMost = this.#file.size): void {
+    this.#noteForeignSize(atMost);
+    for (const size of [0, atMost]) this.trackSize().include(size);
   }
 
   /** Call it before another mount's version replaces the stored attributes. */
-  changedElsewhere(next: InodeAttributes): void {
-    const { stored, size, openCount } = this.#file;
-    if (next.size !== stored.size || (openCount > 0 && next.generation !== stored.generation)) this.#lag ??= this.#startLag(stored.size);
-    for (const own of [size, next.size]) this.#mayBe(maxOffset(own, this.#glimpsedSize));
+  noteForeignChange(next: InodeAttributes): void {
+    const { stored } = this.#file;
+    if (next.size !== stored.size || (this.openCount > 0 && next.generation !== stored.generation)) this.#noteForeignSize(next.size);
   }
 
-  /** The inode was fetched with a lease, so no other mount buffers a write. */
-  leased(): void {
+  /** Records that the inode was fetched with a lease, so no other mount buffers a write. */
+  noteLease(): void {
     this.hasUnleasedPages = false;
-    this.glimpsed(0);
+    this.noteGlimpse(0);
   }
 
-  /** `end`: that of other mounts' buffered writes. */
-  glimpsed(end: Offset): void {
+  /** Records where other mounts' buffered writes end. */
+  noteGlimpse(end: Offset): void {
     if (end === 0 && this.#glimpsedSize === 0) return;
-    this.#lag ??= this.#startLag(this.#file.stored.size);
     this.#glimpsedSize = end;
-    this.#mayBe(maxOffset(this.#file.size, end));
+    this.#noteForeignSize(maxOffset(this.#file.size, end));
   }
 
-  /** This mount has truncated the file. Resolves when the former size can no longer reach the kernel. */
-  async truncated(size: Offset): Promise<void> {
+  /** Records a truncate by this mount, which has collected other mounts' writes beyond the new size. */
+  noteTruncate(): void {
     this.#truncates++;
     this.#glimpsedSize = 0;
-    this.#mayBe(size);
-    await this.#lag?.size.raising;
-    this.#lag?.size.set(size);
-  }
-
-  /** The attributes for a reply whose size the kernel takes even if it has learned a newer one meanwhile, such as that to a SETATTR. */
-  imposed(): Attr {
-    const { shown } = this;
-    this.#lag?.size.set(shown.size);
-    return shown;
-  }
-
-  /** Before the reply to a GETATTR: see KernelSize. `isForIo`: it is that of a read or a seek. */
-  beforeAttributes(kernel: KernelCache | null, seen: Attr, isForIo: boolean): MaybePromise<Attr> {
-    const lag = this.#lag;
-    if (lag === null) return seen;
-    const current = (): Attr => this.#withSize(seen);
-    if (kernel === null) return current();
-    const { size, mode, uid, gid } = current();
-    const isOpen = this.#file.openCount > 0;
-    // A raise makes the kernel ignore the reply, and it would check permissions against the former mode.
-    const mayRaise = isOpen && (isForIo || (mode === lag.access.mode && uid === lag.access.uid && gid === lag.access.gid));
-    if (!isForIo) lag.access = { mode, uid, gid };
-    const raise = (): MaybePromise<Attr> => {
-      const send = (known: Offset) =>
-        this.hasWriters ? lag.zeroed.raise(kernel, this.#calls, known, current) : kernel.raiseSize?.(current());
-      if (!mayRaise) return current();
-      const raised = current().size;
-      // The reply itself must not raise it further.
-      const reply = (): Attr => ({ ...copyAttr(seen), size: minOffset(raised, current().size) });
-      return lag.size.raiseTo(raised, send)?.then(reply) ?? reply();
-    };
-    if (!isOpen) lag.size.lowered(size);
-    if (!lag.size.mayExceed(size)) return raise();
-    // If only the reply can lower the size, a raise would spoil it.
-    return this.#lower(kernel, lag.size, current).then((canLower) => (canLower ? raise() : current()));
-  }
-
-  async #lower(kernel: KernelCache, bounds: KernelSize, current: () => Attr): Promise<boolean> {
-    await bounds.raising;
-    const { size } = current();
-    const outcome = (await kernel.lowerSize?.(current)) ?? "unable";
-    // After a change meanwhile, the kernel may have any size that the file has had.
-    if (outcome !== "raced" && current().size === size) bounds.lowered(size);
-    return outcome !== "unable";
   }
 }

@@ -67,9 +67,7 @@ export class LeaseRecall {
     if (isOverdue) this.overdue--;
     const waits: Promise<void>[] = [];
     for (const number of numbers) {
-      const inode = this.#table.get(number);
-      inode?.markStale();
-      inode?.knownInKernel?.pagesDropped();
+      this.#table.get(number)?.markStale();
       const ino = this.#cache.mountIno(number);
       if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
     }

@@ -14,7 +14,7 @@
  *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
  *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
  *   write-order.ts                          POSIX order or close-to-open consistency
- *   kernel-file.ts                          what the kernel knows of a file, with kernel-size.ts and zeroed-pages.ts
+ *   kernel-file.ts                          what the kernel knows of a file
  *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
  *   inode-change.ts, attributes.ts          optimistic updates: setattr and extended attributes
  *
@@ -221,22 +221,21 @@ export class NamespaceCache {
     return inode instanceof Inode ? inode : inode.catch((error) => this.#removed.instead(number, error));
   }
 
-  /** The attributes for stat(2), with other mounts' buffered changes. `isForIo`: see KernelFile.beforeAttributes. */
-  stat(number: number, isForIo: boolean): MaybePromise<Attr> {
+  /** The attributes for stat(2), with other mounts' buffered changes. */
+  stat(number: number): MaybePromise<Attr> {
     const known = this.peek(number);
     const inode = known?.isShared === true ? known : this.get(number);
-    return inode instanceof Inode ? this.#stat(inode, isForIo) : inode.then((fetched) => this.#stat(fetched, isForIo));
+    return inode instanceof Inode ? this.#stat(inode) : inode.then((fetched) => this.#stat(fetched));
   }
 
-  #stat(inode: Inode, isForIo: boolean): MaybePromise<Attr> {
-    if (inode.isShared) return this.#statShared(inode, isForIo);
-    return inode.knownInKernel !== null && this.order.isPosix ? inode.inKernel.beforeAttributes(this.kernel, inode, isForIo) : inode;
+  #stat(inode: Inode): MaybePromise<Attr> {
+    if (inode.isShared) return this.#statShared(inode);
+    return inode;
   }
 
-  async #statShared(inode: Inode, isForIo: boolean): Promise<Attr> {
+  async #statShared(inode: Inode): Promise<Attr> {
     const seen = await this.order.glimpse(inode).catch((error) => (isStale(error) ? null : Promise.reject(error)));
-    if (seen !== null && !inode.isFreed && this.#inodes.get(inode.number) === inode)
-      return await inode.inKernel.beforeAttributes(this.kernel, seen, isForIo);
+    if (seen !== null && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode.inKernel.show(seen);
     return await this.get(inode.number);
   }
 
@@ -352,7 +351,7 @@ export class NamespaceCache {
 
   #absorbByNumber(loaded: LoadedInode, wasUnknown: boolean): Inode {
     const inode = this.absorb(loaded);
-    if (wasUnknown && inode.isRegular) inode.inKernel.sizeUnknown();
+    if (wasUnknown && inode.isRegular) inode.inKernel.markSizeUnknown();
     return inode;
   }
 

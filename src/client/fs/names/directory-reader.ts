@@ -124,7 +124,7 @@ export class DirectoryReader {
     if (loaded !== null) return this.#namespace.uncached(loaded);
     const inode = this.#namespace.peek(number);
     // The size of an open file that other mounts change needs KernelFile.beforeAttributes.
-    if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.mayLag === true)) return null;
+    if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.bounds != null)) return null;
     return this.#namespace.isUsable(inode) ? inode : null;
   }
 }

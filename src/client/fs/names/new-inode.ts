@@ -109,8 +109,8 @@ export class NewInode {
       directory.markComplete(0);
       if (!leased) directory.forget();
     } else {
-      inode.contentIsNew();
-      inode.inKernel.pagesMatch(0);
+      inode.content.allRegionsKnown = true;
+      inode.inKernel.markPagesCurrent(0);
     }
     return inode;
   }

@@ -121,8 +121,8 @@ export interface SetAttr {
   size?: Offset;
   atime?: { sec: number; nsec: number } | "now";
   mtime?: { sec: number; nsec: number } | "now";
-  /** The kernel may be undoing a failed O_DIRECT write, with a size that predates other mounts' writes. ftruncate(2) looks the same. */
-  mayBeRollback?: () => boolean;
+  /** Whether the kernel is undoing a failed write, with a size that may predate other mounts' changes. ftruncate(2) looks the same. */
+  isRollback?: () => Promise<boolean>;
 }
 
 /** Identifies an open file or directory. A mount never reuses an id. */
@@ -144,7 +144,8 @@ export interface OpenedFile {
   backing: BackingFile | null;
   /** The handle is write-only, and other handles of this mount can read the file. */
   hasReaders?: boolean;
-  isEmpty?: boolean;
+  /** Other mounts are changing the file. */
+  isShared?: boolean;
 }
 
 export interface CreatedFile {
@@ -258,7 +259,7 @@ export interface Vfs {
   holdsName?(parent: number, name: Name, ino: number | null | undefined): boolean;
   /** A directory whose entries are all cached and held; null for any other. */
   heldDirectory?(ino: number): { readonly entries: number; readonly handleTag: number } | null;
-  getattr(ino: number, handle: HandleId | null): MaybePromise<Attr>;
+  getattr(ino: number): MaybePromise<Attr>;
   setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null): MaybePromise<Attr>;
   readlink(ino: number): MaybePromise<Name>;
   mknod(caller: Caller, parent: number, name: Name, mode: number, rdev: number): MaybePromise<Attr>;
@@ -285,8 +286,6 @@ export interface Vfs {
   cachedContent?(handle: HandleId, maxBytes: number): ReadResult | null;
   /** The cached size of an open file. Sends no request. */
   knownSize?(handle: HandleId): Offset;
-  /** Whether a shared mapping on this mount may dirty the pages of an open file. */
-  mayBeMapped?(handle: HandleId): boolean;
   /** Runs on each close(2): makes the data visible to other mounts or fails, and releases the process's POSIX locks on the file. */
   flush(caller: Caller, ino: number, handle: HandleId, lockOwner: string): MaybePromise<void>;
   release(ino: number, handle: HandleId): MaybePromise<void>;
@@ -324,9 +323,6 @@ export interface Vfs {
   setFlags(caller: Caller, ino: number, flags: number): MaybePromise<void>;
 }
 
-/** "raced": the kernel has kept its size this time. "unable": this mount cannot lower it, as without root. */
-export type Lowering = "done" | "raced" | "unable";
-
 /** Lets the filesystem invalidate the kernel's caches after another mount's change. */
 export interface KernelCache {
   /** Invalidates an inode's attributes and cached pages. Resolves when the kernel has dropped them. */
@@ -335,14 +331,6 @@ export interface KernelCache {
   invalidateRange(ino: number, start: Offset, end: Offset): Promise<void>;
   /** A read through the page cache waits for other mounts until `waiting` settles, and has read nothing yet. Invalidations skip its pages. */
   whileReadWaits?<T>(ino: number, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T>;
-  /** Raises the kernel's size of the file. Unlike a reply, this also works while a write or an invalidation races with it. */
-  raiseSize?(attr: Attr): Promise<void>;
-  /** Resolves when the kernel has no stale page that this size would expose; null: it has none now. */
-  beforeSize?(attr: Attr): Promise<void> | null;
-  /** After beforeSize: drops the pages from `start` on, and raises the size right afterwards. False: a waiting request has locked one. */
-  raiseSizeFrom?(attr: Attr, start: Offset): Promise<boolean>;
-  /** Lowers the size to that of `current`. */
-  lowerSize?(current: () => Attr): Promise<Lowering>;
   /** Drops the attributes alone; needs no lock that a request in progress may hold. */
   invalidateAttributes(ino: number): Promise<void>;
   /** The inode's lease has ended without a recall. Drops its attributes if they have a timeout that needs a lease. */

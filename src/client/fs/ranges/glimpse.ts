@@ -78,8 +78,11 @@ export class Glimpses {
       if (inode.inKernel.truncates !== truncates) continue;
       // With a lease, the writers have flushed since their reports.
       const reports = inode.isLeased ? [] : response.reports.map((report) => this.#decode(inode, report));
-      inode.inKernel.glimpsed(reports.map(({ size }) => size).reduce(maxOffset, 0));
-      return reports.length === 0 ? inode : reports.reduce(withReport, copyAttr(inode));
+      inode.inKernel.noteGlimpse(reports.map(({ size }) => size).reduce(maxOffset, 0));
+      if (reports.length === 0) return inode;
+      const seen = reports.reduce(withReport, copyAttr(inode));
+      inode.inKernel.holdTimes(seen, reports.length + 1);
+      return seen;
     }
   }
 

@@ -172,7 +172,7 @@ export class NamespaceRanges implements WriteOrder {
 
   async #glimpse(inode: Inode): Promise<Attr> {
     if (this.#isCurrentIn(inode, WHOLE_FILE)) {
-      inode.inKernel.glimpsed(0);
+      inode.inKernel.noteGlimpse(0);
       return inode;
     }
     if (!this.#table.files.has(inode.number) && (await this.#regainsLease(inode))) return inode;
@@ -180,7 +180,7 @@ export class NamespaceRanges implements WriteOrder {
     if (seen !== null) return seen;
     for (let { size } = inode; ; size = inode.size) {
       await this.#collect(inode, rangeAt(size));
-      inode.inKernel.glimpsed(0);
+      inode.inKernel.noteGlimpse(0);
       if (inode.size >= size) return inode;
     }
   }

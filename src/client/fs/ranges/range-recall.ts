@@ -82,6 +82,6 @@ async function yieldRange(tools: RecallTools, file: SharedFile, recall: Recall):
 function isAppending({ inode, grantedMs, writtenMs }: SharedFile): boolean {
   if (inode.content.appendedFrom === null) return false;
   const nowMs = performance.now();
-  if (inode.appendMayContinueAtMs !== null && nowMs - inode.appendMayContinueAtMs < SPLIT_APPEND_MS) return true;
+  if (inode.content.appendMayContinueAtMs !== null && nowMs - inode.content.appendMayContinueAtMs < SPLIT_APPEND_MS) return true;
   return nowMs - grantedMs < APPEND_TURN_MS && writtenMs !== null && nowMs - writtenMs < APPEND_PAUSE_MS;
 }

@@ -1,4 +1,4 @@
-import type { Timestamp } from "../posix/clock.ts";
+import { isLater, type Timestamp } from "../posix/clock.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { InodeAttributes } from "./inode-record.ts";
 
@@ -18,6 +18,21 @@ export interface PendingAttributes {
 export function setsAttributes(pending: PendingAttributes | null): boolean {
   const { mode, uid, gid, atime, mtime, ctime } = pending ?? {};
   return (mode ?? uid ?? gid ?? atime) !== undefined || mtime?.sec !== ctime?.sec || mtime?.nsec !== ctime?.nsec;
+}
+
+/** Whether another mount has changed the file after the buffered writes whose times are pending. */
+export function areTimesOvertaken({ mtime, ctime }: PendingAttributes, stored: InodeAttributes): boolean {
+  return mtime !== undefined && mtime === ctime && isLater(stored.ctimeSec, stored.ctimeNsec, mtime.sec, mtime.nsec);
+}
+
+/** For overtaken writes: the later times stay, plus a nanosecond, so that a snapshot's times still show that the writes have arrived. */
+export function withLaterTimes(pending: PendingAttributes, stored: InodeAttributes): PendingAttributes {
+  const { mtimeSec, mtimeNsec, ctimeSec, ctimeNsec } = stored;
+  const next = (sec: number, nsec: number): Timestamp => (nsec + 1 < 1e9 ? { sec, nsec: nsec + 1 } : { sec: sec + 1, nsec: 0 });
+  // Only utime(2) can set an mtime beyond the ctime, and a write replaces that.
+  const isOfWrite = !isLater(mtimeSec, mtimeNsec, ctimeSec, ctimeNsec);
+  const keepsMtime = isOfWrite && pending.mtime !== undefined && isLater(mtimeSec, mtimeNsec, pending.mtime.sec, pending.mtime.nsec);
+  return { ...pending, ctime: next(ctimeSec, ctimeNsec), ...(keepsMtime && { mtime: next(mtimeSec, mtimeNsec) }) };
 }
 
 /** The stored attributes with a change applied, except for its size. */

@@ -4,6 +4,7 @@
  */
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { DirtyState } from "../inodes/dirty-state.ts";
+import { ReservedRanges } from "../inodes/reserved-ranges.ts";
 import type { Offset } from "../posix/vfs.ts";
 
 /** Upper bounds on the node space that dirty data needs. */
@@ -38,26 +39,27 @@ export class Reservations {
 
   /** The bytes of [start, end) that are not reserved yet. */
   missingIn(inode: DirtyState, start: number, end: number): number {
-    return end - start - inode.reservedIn(start, end);
+    return end - start - (inode.reserved?.bytesIn(start, end) ?? 0);
   }
 
   /** The node space already reserved for this write. */
   owedIn(inode: DirtyState, offset: Offset, length: number): number {
     if (this.#bytes === 0 || typeof offset !== "number") return 0;
-    const covered = inode.reservedIn(offset, offset + length);
+    const covered = inode.reserved?.bytesIn(offset, offset + length) ?? 0;
     return covered === 0 ? 0 : this.#owedFor(covered) + this.#sizes.onceBytes;
   }
 
   add(inode: DirtyState, start: number, end: number): void {
     this.#bytes -= inode.reservedBytes;
-    inode.reserve(start, end);
+    inode.reserved ??= new ReservedRanges();
+    inode.reserved.add(start, end);
     this.#bytes += inode.reservedBytes;
   }
 
   /** Releases a range that was written, truncated or punched. */
   remove(inode: DirtyState, start: Offset, end: Offset): void {
     this.#bytes -= inode.reservedBytes;
-    inode.unreserve(start, end);
+    inode.reserved?.remove(start, end);
     this.#bytes += inode.reservedBytes;
   }
 }

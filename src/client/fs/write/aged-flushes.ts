@@ -61,7 +61,8 @@ function isDue(inode: Inode): boolean {
   const oldest = performance.now() - DIRTY_MAX_MS;
   if (!inode.needsFlush || inode.isLocked || inode.content.dirtySinceMs > oldest) return false;
   // Another mount's append must not land between the two parts. A stream of page-aligned appends is still flushed, a little later.
-  const isMidAppend = inode.appendMayContinueAtMs !== null && performance.now() - inode.appendMayContinueAtMs < DIRTY_CHECK_MS;
+  const isMidAppend =
+    inode.content.appendMayContinueAtMs !== null && performance.now() - inode.content.appendMayContinueAtMs < DIRTY_CHECK_MS;
   if (isMidAppend && inode.content.dirtySinceMs > oldest - DIRTY_MAX_MS) return false;
   // A deleted file's bytes need not be uploaded, but chunks that already were are waiting for their commit.
   return !inode.isOrphan || inode.content.hasSent;

@@ -29,7 +29,7 @@ import type { Losses } from "../journal/losses.ts";
 import type { BufferedFile, BufferedWrite } from "../journal/past.ts";
 import { now } from "../posix/clock.ts";
 import { FsError, isStale } from "../posix/errno.ts";
-import { addOffset } from "../posix/offsets.ts";
+import { addOffset, distance } from "../posix/offsets.ts";
 import type { Caller, Offset } from "../posix/vfs.ts";
 import type { BlockFetcher } from "../read/fetch.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
@@ -180,7 +180,7 @@ export class FileWriter {
     inode: Inode,
     caller: Caller,
     offset: Offset,
-    data: Uint8Array,
+    whole: Uint8Array,
     append: boolean,
     cells: number[],
   ): number {
@@ -188,18 +188,23 @@ export class FileWriter {
     try {
       caller.requireLock?.();
       caller.beforeEffect?.();
+      // A mapping cannot extend a file, but the kernel may not know yet that another mount has shortened it.
+      const isMapped = caller.isWriteback === true && content.isMappable;
+      const data = isMapped ? whole.subarray(0, distance(offset, inode.inKernel.shown.size, whole.length)) : whole;
+      if (data.length === 0) return whole.length;
       if (append && content.frozen === null) placeAppended(namespace, inode);
       const position = positionOf(inode, offset, append);
       const end = addOffset(position, data.length);
+      const mayExtend = !isMapped || end > inode.size;
       // After another mount's truncate the kernel expects the bytes further on, and keeps the page that they land in.
       if (position < offset) namespace.invalidate(inode);
       if (caller.isWriteback === true) content.noteWriteback(position, data.length);
       else content.noteWrite(position, data.length);
-      this.#lay(namespace, inode, { offset: position, data, isAppended: append }, cells);
+      this.#lay(namespace, inode, { offset: position, data, isAppended: append }, cells, mayExtend);
       const time = now();
       const mode = caller.killPriv === true ? modeAfterWrite(inode, caller) : inode.mode;
       const changedMode = mode === inode.mode ? null : mode;
-      inode.wrote(end, time, changedMode);
+      inode.wrote(mayExtend ? end : 0, time, changedMode);
       const write = {
         number: inode.number,
         offset: position,
@@ -212,7 +217,7 @@ export class FileWriter {
       namespace.journal?.wrote(inode, write);
       namespace.order.wrote(inode, caller, rangeOf(caller, offset, data.length, append));
       this.space.useReservation(inode, position, end);
-      return data.length;
+      return whole.length;
     } finally {
       this.buffer.arena.unpinUnused(cells);
       this.space.used(namespace);
@@ -220,12 +225,12 @@ export class FileWriter {
   }
 
   /** Puts bytes into a file's dirty layer. Cells that are not needed stay in the array. */
-  #lay(namespace: NamespaceCache, inode: Inode, { offset, data, isAppended }: BufferedWrite, cells: number[]): void {
+  #lay(namespace: NamespaceCache, inode: Inode, { offset, data, isAppended }: BufferedWrite, cells: number[], mayExtend = true): void {
     const { content } = inode;
     const taken = cells.length;
     try {
       if (isAppended) content.noteAppend(offset);
-      const complete = content.write(offset, data, cells, this.buffer.arena);
+      const complete = content.write(offset, data, cells, this.buffer.arena, mayExtend);
       this.space.written(namespace, inode, data.length);
       this.buffer.sharedCells.written(content.active.open);
       // The flush retries a failed upload, and reports the error.

@@ -10,7 +10,7 @@ import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { Segment, type Source } from "../inodes/segment.ts";
-import { isLater, now } from "../posix/clock.ts";
+import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { maxOffset, REGION_BYTES } from "../posix/offsets.ts";
 import { loadRegionList } from "../read/regions.ts";
@@ -24,6 +24,7 @@ import {
 } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
+import { applyPending, areTimesOvertaken, withLaterTimes } from "../records/pending-attributes.ts";
 import { UNKNOWN_BASE } from "../records/write-base.ts";
 import type { PlainPut, RegionPatch } from "../shard/change.ts";
 import { CorruptionError } from "../shard/corruption.ts";
@@ -135,7 +136,10 @@ async function prepare(
 ): Promise<DirtyLayer | null> {
   try {
     const layer = frozen.fork();
-    if (frozen.bases.size > 0) await mergePages(buffer, inode, frozen, layer);
+    if (frozen.bases.size > 0) {
+      await mergePages(buffer, inode, frozen, layer);
+      layer.dropMappedBeyond(inode.stored.size);
+    }
     await defragment(buffer, inode, layer);
     return layer;
   } catch (error) {
@@ -282,9 +286,8 @@ async function commitFrozen(
     }
     left = left.slice(some.size);
     const { pending: written, stored } = inode;
-    const attributes = attributesToCommit(inode, frozen, allocated);
     const isWithinRanges = namespace.order.isWithinRanges(inode);
-    if (isWithinRanges) keepLaterTime(inode, attributes);
+    const attributes = attributesToCommit(inode, frozen, allocated, isWithinRanges);
     if (some.size > 0) {
       attributes.generation = generation;
       attributes.regionGenerations = withGenerations(attributes.regionGenerations, some.keys(), generation);
@@ -323,7 +326,7 @@ async function commitFrozen(
     else content.forgetStored();
     if (isNewest && result.leased.length > 0) inode.leaseGranted();
     // The kernel's pages already contain these writes, so they match the new generation.
-    if (followsKernel) inode.inKernel.pagesMatch(attributes.generation);
+    if (followsKernel) inode.inKernel.markPagesCurrent(attributes.generation);
     inode.pendingCommitted(written);
     namespace.order.committed(inode, attributes);
     // Appended bytes move after a conflict, so their regions are committed again.
@@ -331,7 +334,7 @@ async function commitFrozen(
   } while (left.length > 0);
   content.commitFrozen(frozen.merged);
   if (frozen.merged.length > 0) {
-    inode.inKernel.pagesUnknown();
+    inode.inKernel.markPagesUnknown();
     namespace.invalidate(inode);
   }
   if (!content.active.isEmpty) inode.addPending({ size: content.active.end });
@@ -366,25 +369,15 @@ function chunkCount(map: StoredMap): number {
   return keys.size;
 }
 
-function attributesToCommit(inode: Inode, frozen: DirtyLayer, allocated: number): InodeAttributes {
-  const attributes = inode.merged();
+function attributesToCommit(inode: Inode, frozen: DirtyLayer, allocated: number, isWithinRanges: boolean): InodeAttributes {
+  const { pending, stored } = inode;
+  // Among the writers of a shared file, times do not go back even if their clocks differ.
+  const keepsTimes = isWithinRanges && pending !== null && areTimesOvertaken(pending, stored);
+  const attributes = keepsTimes ? applyPending(stored, withLaterTimes(pending, stored)) : inode.merged();
   // Not the pending size: bytes that were written since the flush began are not in this delta.
-  attributes.size = maxOffset(inode.stored.size, frozen.end);
+  attributes.size = maxOffset(stored.size, frozen.end);
   attributes.allocated = allocated;
-  const { sec, nsec } = inode.pending?.ctime ?? now();
-  [attributes.ctimeSec, attributes.ctimeNsec] = [sec, nsec];
-  return attributes;
-}
-
-/** Another mount may have flushed a later write first. Its time stays, plus a nanosecond, so that mtime still shows this change. */
-function keepLaterTime({ stored, pending }: Inode, attributes: InodeAttributes): void {
-  const { mtimeSec, mtimeNsec } = stored;
-  const areOfWrites =
-    pending?.mtime !== undefined && pending.mtime === pending.ctime && mtimeSec === stored.ctimeSec && mtimeNsec === stored.ctimeNsec;
-  if (!areOfWrites || !isLater(mtimeSec, mtimeNsec, attributes.mtimeSec, attributes.mtimeNsec)) return;
-  const nsec = (mtimeNsec + 1) % 1e9;
-  attributes.mtimeSec = attributes.ctimeSec = nsec === 0 ? mtimeSec + 1 : mtimeSec;
-  attributes.mtimeNsec = attributes.ctimeNsec = nsec;
+  return pending?.ctime === undefined ? applyPending(attributes, { ctime: now() }) : attributes;
 }
 
 /** The put of a region's record, written with a generation of the file. */

@@ -58,12 +58,6 @@ export class InodeNotifier {
     for (let isSent = false; !isSent; ) isSent = await this.#sendSize(ino, generation, size);
   }
 
-  /** Invalidates the span without leaving a page out, and raises the size to its end in the same batch. False: it met a locked page. */
-  async sizeAfterPages(span: PageSpan, generation: number): Promise<boolean> {
-    void this.#send(span.ino, generation, span);
-    return await this.#sendSize(span.ino, generation, span.end);
-  }
-
   async #sendSize(ino: number, generation: number, size: bigint): Promise<boolean> {
     const put = (view: DataView, at: number): number => putSize(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, size);
     // It has had its effect by the time that it blocks.

@@ -9,7 +9,8 @@
  *   WRITE   locks its last page if that is partial and not cached. Only a blocked invalidation shows whether it is. Kernels without "fuse:
  *           fix write deadlock" (5.13) lock all its pages, even cached ones. So they are invalidated after the reply.
  *
- * One wait is bounded by a timeout instead: that of a READ for its own mount's appends (client/fs/write/appends.ts).
+ * Two waits are bounded by a timeout instead: that of a READ for its own mount's appends (client/fs/write/appends.ts), and that of a
+ * writeback, whose pages are valid (notifier.ts).
  */
 import type { Offset } from "#client/fs/posix/vfs.ts";
 

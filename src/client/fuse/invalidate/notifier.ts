@@ -7,8 +7,9 @@
  */
 
 import { addOffset, FILE_MAX_BYTES } from "#client/fs/posix/offsets.ts";
-import type { Attr, KernelCache, Lowering, Name, Offset } from "#client/fs/posix/vfs.ts";
+import type { KernelCache, Name, Offset } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import type { RequestReader } from "../wire/requests.ts";
@@ -16,11 +17,13 @@ import { KernelNames } from "./dentry-tracker.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 import { InodeNotifier } from "./inode-notifier.ts";
 import type { PageSpan } from "./locked-pages.ts";
-import type { LoweredSizes } from "./lowered-sizes.ts";
 import { putInvalidateEntry } from "./notifications.ts";
 import { NotifierThread } from "./notifier-thread.ts";
 import { PageCache } from "./page-cache.ts";
 import { RefilledPages } from "./refilled-pages.ts";
+
+/** A writeback usually waits for one round trip, for credit. A recall may take 5 s. */
+const SLOW_WRITEBACK_MS = 1_000;
 
 export interface NotifierParts {
   /** The FUSE device, open until close() has resolved. */
@@ -28,7 +31,6 @@ export interface NotifierParts {
   /** The kernel's node ids. */
   readonly nodeIds: NodeIdTable;
   readonly request: RequestReader;
-  readonly sizes: LoweredSizes;
   readonly immutable: ImmutableCache | null;
   /** The longest time that the kernel caches a dentry. */
   readonly namesKeptMs: number;
@@ -41,7 +43,6 @@ export class Notifier implements KernelCache {
   /** The trackers of the kernel's caches. */
   readonly names: KernelNames;
   readonly pages: PageCache;
-  readonly sizes: LoweredSizes;
   readonly refills = new RefilledPages();
   readonly #fd: number;
   readonly #forInodes: InodeNotifier;
@@ -52,14 +53,15 @@ export class Notifier implements KernelCache {
   readonly #request: RequestReader;
   readonly #immutable: ImmutableCache | null;
   readonly #leasesAttributes: boolean;
+  /** The inode of each writeback whose pages invalidations leave out. */
+  readonly #slowWritebacks = new Map<Promise<number>, number>();
   #closed = false;
 
-  constructor({ fd, nodeIds, request, sizes, immutable, namesKeptMs, leasesAttributes }: NotifierParts, log: Logger) {
+  constructor({ fd, nodeIds, request, immutable, namesKeptMs, leasesAttributes }: NotifierParts, log: Logger) {
     this.#leasesAttributes = leasesAttributes;
     this.#immutable = immutable;
     this.#nodeIds = nodeIds;
     this.#request = request;
-    this.sizes = sizes;
     this.pages = new PageCache((ino, from) => this.#invalidate(ino, nodeIds.generation(ino), from));
     // Expire only. Dropping a dentry detaches mounts on it, and shows its open or running file as "(deleted)" in /proc.
     this.names = new KernelNames(namesKeptMs, (directory, name) => this.#invalidateName(directory, name, true), immutable);
@@ -104,12 +106,33 @@ export class Notifier implements KernelCache {
     });
   }
 
-  /** The same for a write through the page cache, until its reply. */
+  /** Lets invalidations leave out the locked page of a write(2) through the page cache, until its reply. */
   whileWriteWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
     const endWait = this.#forInodes.requestWaits("write", ino, offset, bytes);
     return writing.finally(() => {
       for (const { start, end } of endWait()) void this.invalidateRange(ino, start, end);
     });
+  }
+
+  /**
+   * A page that is being written back stays readable, so an invalidation must wait for it. Only after a long wait, which may be a deadlock
+   * with another mount, do invalidations leave the page out.
+   */
+  whileWritebackWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
+    return withTimeout(writing, SLOW_WRITEBACK_MS, () => {
+      const slow = this.whileWriteWaits(ino, offset, bytes, writing).finally(() => this.#slowWritebacks.delete(slow));
+      this.#slowWritebacks.set(slow, ino);
+      return slow;
+    });
+  }
+
+  /** Like invalidateRange, but waits even for slow writebacks. A recall must not call it. */
+  async dropRange(ino: number, start: Offset, end: Offset): Promise<void> {
+    await this.invalidateRange(ino, start, end);
+    const slow = [...this.#slowWritebacks].flatMap(([writing, of]) => (of === ino ? [writing] : []));
+    if (slow.length === 0) return;
+    await Promise.allSettled(slow);
+    await this.invalidateRange(ino, start, end);
   }
 
   /** Applies refilled-pages.ts to a write(2) through the page cache. */
@@ -129,28 +152,9 @@ export class Notifier implements KernelCache {
     return writing.finally(() => (isRefilled() ? repair() : undefined));
   }
 
-  async raiseSize(attr: Attr): Promise<void> {
-    await this.pages.beforeSize(attr);
-    if (attr.size > 0) await this.#forInodes.size(attr.ino, this.#nodeIds.generation(attr.ino), BigInt(attr.size));
-  }
-
-  beforeSize(attr: Attr): Promise<void> | null {
-    return this.pages.beforeSize(attr);
-  }
-
-  raiseSizeFrom({ ino, size }: Attr, start: Offset): Promise<boolean> {
-    if (start >= size) return Promise.resolve(false);
-    this.refills.mayDrop(ino);
-    const raising = this.#forInodes.sizeAfterPages({ ino, start: BigInt(start), end: BigInt(size) }, this.#nodeIds.generation(ino));
-    void this.pages.invalidating(
-      ino,
-      raising.then(() => undefined),
-    );
-    return raising;
-  }
-
-  lowerSize(current: () => Attr): Promise<Lowering> {
-    return this.sizes.lower(current);
+  /** Raises the kernel's size of the file. Unlike a reply, this also works while a write or an invalidation races with it. */
+  async raiseSize(ino: number, size: Offset): Promise<void> {
+    if (size > 0) await this.#forInodes.size(ino, this.#nodeIds.generation(ino), BigInt(size));
   }
 
   endLeasedAttributes(ino: number): void {

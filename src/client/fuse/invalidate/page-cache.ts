@@ -1,55 +1,18 @@
 /**
  * Keeps the kernel's page cache coherent with the filesystem, on every kernel. Four rules:
  *
- * 1. Descriptors write through the page cache wherever they can, so that the kernel updates its own pages (see bypassesPageCache). The
- *    exception is a writer whose pages nobody reads (see writesPastPageCache).
+ * 1. Descriptors write through the page cache wherever they can, so that the kernel updates its own pages.
+ *    ../ops/direct-io.ts has the exceptions.
  * 2. A write that bypasses it gets its reply only after the pages from its offset on are invalidated. Kernels do not do this reliably:
  *    before 6.6 not at all, later only before the write, when a concurrent reader can load the old page again.
  * 3. The kernel does not learn a file's size while it may have stale pages. It would serve the zeros past the old end of the file as data.
  * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
  *    bytes. Before 6.6 the kernel does not write dirty pages back first, and later a mapping can dirty them again.
- *
- * Descriptors with O_APPEND or O_DIRECT bypass the page cache, and so do O_RDWR descriptors under shared_mmap=none or writeback_cache. So
- * does an O_WRONLY descriptor, unless the mount has the file open for reading at that time, or O_DSYNC or writeback_cache is set. Its
- * open() drops the file's pages.
  */
 import { addOffset, distance } from "#client/fs/posix/offsets.ts";
-import { type Attr, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
+import type { Attr, HandleId, Offset } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import { prefersGenericDirectIo } from "../ops/direct-io.ts";
-
-export interface PageCacheSettings {
-  readonly writebackCache: boolean;
-  /** False: descriptors that read and write must refuse shared mappings. */
-  readonly sharedMappings: boolean;
-}
-
-/**
- * Whether a descriptor gets FOPEN_DIRECT_IO. `hasDirectIoMappings`: the kernel can map such a descriptor, and writes dirty pages back before it
- * reads or writes through one. Without the flag, O_DIRECT still reaches the filesystem, by the kernel's generic direct I/O.
- */
-export function bypassesPageCache(flags: number, settings: PageCacheSettings, hasDirectIoMappings: boolean, isEmpty: boolean): boolean {
-  // Any write can then be a dirty page, which such a descriptor would not see.
-  if (settings.writebackCache && !hasDirectIoMappings) return false;
-  const access = flags & OpenFlag.O_ACCMODE;
-  // With its writeback cache the kernel ignores the sizes that other mounts give a file.
-  if (access === OpenFlag.O_RDWR && (!settings.sharedMappings || settings.writebackCache)) return true;
-  // Only the filesystem knows where the end is, and the page cache would split the append at a page boundary.
-  const appends = access !== OpenFlag.O_RDONLY && (flags & OpenFlag.O_APPEND) !== 0;
-  if (appends && access === OpenFlag.O_WRONLY) return true;
-  return hasDirectIoMappings && (appends || ((flags & OpenFlag.O_DIRECT) !== 0 && !prefersGenericDirectIo(flags, isEmpty)));
-}
-
-/**
- * Whether a write-only descriptor gets FOPEN_DIRECT_IO for speed: filling the page cache costs the writer 0.4 s for each GiB. That would
- * slow down small writes if the kernel buffers them, or if each has to invalidate a reader's pages. With O_DSYNC it would sync each MiB of
- * a write instead of the whole.
- */
-export function writesPastPageCache(flags: number, { writebackCache }: PageCacheSettings, hasReaders: boolean): boolean {
-  const isPlain = (flags & (OpenFlag.O_ACCMODE | OpenFlag.O_APPEND | OpenFlag.O_DIRECT | OpenFlag.O_DSYNC)) === OpenFlag.O_WRONLY;
-  return isPlain && !writebackCache && !hasReaders;
-}
 
 /** Bytes [start, end) of a request's data. */
 export interface DataPart {
@@ -147,6 +110,13 @@ export class PageCache {
       await this.#drop(ino, offset);
       this.#unprotect(ino, range);
     }
+  }
+
+  /** The kernel has copied a write into its pages, and the mount has refused it. This drops them, without storing the refused bytes. */
+  async dropRefused(ino: number, offset: Offset, bytes: number, invalidate: (end: Offset) => Promise<void>): Promise<void> {
+    const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller: null });
+    await invalidate(range.end);
+    this.#unprotect(ino, range);
   }
 
   #protect(ino: number, range: FileRange): FileRange {

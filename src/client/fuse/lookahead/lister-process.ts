@@ -1,7 +1,5 @@
 /** The mount's handle on its lister (lister.ts), which runs only while there is work for it. */
 
-import { createInterface } from "node:readline";
-import { Readable } from "node:stream";
 import type { Logger } from "#common/log.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
@@ -11,11 +9,8 @@ import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 const IDLE_MS = 60_000;
 
 interface Running {
-  readonly pid: number;
   readonly socket: number;
   readonly idle: Timer;
-  /** They wait for the next lines of its output. */
-  readonly waiters: ((size: bigint | null) => void)[];
 }
 
 export class ListerProcess implements Disposable {
@@ -40,29 +35,13 @@ export class ListerProcess implements Disposable {
 
   /** Has the directory with this file handle listed soon, unless the lister is far behind. Never throws. */
   list(handle: Uint8Array): void {
-    this.#send(handle);
-  }
-
-  get pid(): number | undefined {
-    return this.#running?.pid;
-  }
-
-  /** Has the kernel request a file's attributes. Resolves to its size afterwards; null: unknown. */
-  refreshSize(handle: Uint8Array): Promise<bigint | null> {
-    const running = this.#send(Uint8Array.of(...handle, 0));
-    return new Promise((resolve) => (running === null ? resolve(null) : running.waiters.push(resolve)));
-  }
-
-  /** null: it was not sent. */
-  #send(message: Uint8Array): Running | null {
-    if (!this.#isUsable) return null;
+    if (!this.#isUsable) return;
     try {
       this.#running ??= this.#start();
       this.#running.idle.refresh();
-      return write(this.#running.socket, message) === message.length ? this.#running : null;
+      write(this.#running.socket, handle);
     } catch (error) {
       this.#failed({ err: error });
-      return null;
     }
   }
 
@@ -71,18 +50,12 @@ export class ListerProcess implements Disposable {
     try {
       const { command, argv0 } = sameProgram();
       const words = ["mount-lister", this.#mountpoint, `${this.#minor}`];
-      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "pipe", "pipe"] });
+      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "ignore", "pipe"] });
       child.unref();
       void child.exited.then(async (status) => {
         if (status !== 0) this.#failed({ status, err: (await child.stderr.text().catch(String)).trim() });
       });
-      const waiters: Running["waiters"] = [];
-      createInterface(Readable.from(child.stdout))
-        .on("line", (line) => waiters.shift()?.(line === "" ? null : BigInt(line)))
-        .on("close", () => {
-          for (const resolve of waiters.splice(0)) resolve(null);
-        });
-      return { pid: child.pid, socket, waiters, idle: setTimeout(() => this.#stop(), IDLE_MS).unref() };
+      return { socket, idle: setTimeout(() => this.#stop(), IDLE_MS).unref() };
     } catch (error) {
       close(socket);
       throw error;

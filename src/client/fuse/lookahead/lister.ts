@@ -1,15 +1,14 @@
 /**
- * The body of `kiseki mount-lister`, which lists the directories whose file handles arrive on its standard input. A handle with one
- * further byte is a file's, for ../invalidate/lowered-sizes.ts. It gets a line with the kernel's new size, or an empty one.
+ * The body of `kiseki mount-lister`, which lists the directories whose file handles arrive on its standard input.
  *
  * It is a process of its own: a thread that waits for its own mount cannot be killed, and would keep a crashed mount process from exiting.
  *
  * It uses a detached copy of the mount, so that its open directories do not block umount, and exits after a minute without work.
  */
-import { fstatSync, writeSync } from "node:fs";
+import { fstatSync } from "node:fs";
 import { constants } from "node:os";
 import { POLLIN } from "#ffi/libc/constants.ts";
-import { openByHandle, openDetached, readEntries, refreshSize, resolveName } from "#ffi/libc/directories.ts";
+import { openByHandle, openDetached, readEntries, resolveName } from "#ffi/libc/directories.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { close, poll, read } from "#ffi/libc/libc.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
@@ -17,7 +16,6 @@ import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { FILE_HANDLE_BYTES } from "./file-handle.ts";
 
 const STDIN = 0;
-const STDOUT = 1;
 const FOREVER = -1;
 /** The copy of the mount stays open this long for further handles. It keeps an unmounted filesystem alive meanwhile. */
 const LINGER_MS = 20;
@@ -31,7 +29,7 @@ const HIGH_MINOR_FACTOR = 2 ** 20;
 export function runLister(mountpoint: string, minor: number): void {
   const device = (minor % LOW_MINORS) + Math.floor(minor / LOW_MINORS) * HIGH_MINOR_FACTOR;
   const entries = Buffer.alloc(ENTRIES_BYTES);
-  using handle = new MappedMemory(FILE_HANDLE_BYTES + 1);
+  using handle = new MappedMemory(FILE_HANDLE_BYTES);
   using input = new MappedMemory(pollfd.SIZE);
   input.view.setInt32(pollfd.fd, STDIN, true);
   input.view.setInt16(pollfd.events, POLLIN, true);
@@ -45,10 +43,6 @@ export function runLister(mountpoint: string, minor: number): void {
     if (length < FILE_HANDLE_BYTES) return;
     root ??= openDetached(mountpoint);
     if (fstatSync(root).dev !== device) throw new Error(`${mountpoint}: the mount was moved or covered`);
-    if (length > FILE_HANDLE_BYTES) {
-      writeSync(STDOUT, `${refreshSize(root, handle.bytes) ?? ""}\n`);
-      continue;
-    }
     const directory = openByHandle(root, handle.bytes);
     if (directory === -constants.errno.EPERM) throw new LibcError("open_by_handle_at", -directory);
     // It may have been deleted meanwhile.

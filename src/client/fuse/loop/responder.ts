@@ -8,6 +8,7 @@ import { NOT_WRITTEN } from "#common/process/reply-slots.ts";
 import { KIB } from "#common/protocol/limits.ts";
 import { ENODEV, ENOENT } from "#ffi/libc/constants.ts";
 import type { DiskRead } from "../ops/read.ts";
+import { noteFailedWrite } from "../ops/write.ts";
 import type { ReplyWriter } from "../wire/reply-writer.ts";
 import type { FuseCall } from "./call.ts";
 import type { RequestWatch } from "./request-watch.ts";
@@ -81,7 +82,7 @@ export class Responder {
       this.#log.warn({ op: operation.name, ino, errno: error.code, err: error }, "operation failed");
     }
     if (this.#writer.hasReplied) return;
-    if (call.directHandle !== null && operation.name === "write") this.#context.failedDirectWriters.add(call.directHandle);
+    if (operation.name === "write") noteFailedWrite(this.#context, call);
     const errno = error instanceof FsError ? error.errno : Errno.EIO;
     if (errno === Errno.ESTALE) {
       this.#context.names.repeats(call.pid);

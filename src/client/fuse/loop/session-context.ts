@@ -3,18 +3,21 @@
 import type { HandleId, Vfs } from "#client/fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { FOREVER_SEC, ImmutableCache } from "../invalidate/immutable-cache.ts";
-import { LoweredSizes } from "../invalidate/lowered-sizes.ts";
 import { Notifier } from "../invalidate/notifier.ts";
-import { bypassesPageCache, type PageCache, writesPastPageCache } from "../invalidate/page-cache.ts";
+import type { PageCache } from "../invalidate/page-cache.ts";
 import { PageStore } from "../invalidate/page-store.ts";
 import type { ListerProcess } from "../lookahead/lister-process.ts";
 import { Lookahead } from "../lookahead/lookahead.ts";
+import type { PageCacheSettings } from "../ops/direct-io.ts";
 import { DirectoryBufferPool } from "../ops/directory-buffer.ts";
 import type { OperationContext } from "../ops/operation-context.ts";
 import type { PassedDevice } from "../ops/passed-operations.ts";
 import { WriteAccess } from "../ops/write-access.ts";
 import { BackingTable } from "../passthrough/backing-table.ts";
 import { IoModes } from "../passthrough/io-modes.ts";
+import { KernelSizes } from "../size/kernel-sizes.ts";
+import type { Probe } from "../size/probe.ts";
+import { Rollbacks } from "../size/rollback.ts";
 import { timeout } from "../wire/attributes.ts";
 import { NodeIdTable } from "../wire/node-ids.ts";
 import { needsLease, Replies, type ReplySettings } from "../wire/replies.ts";
@@ -30,6 +33,7 @@ export interface ContextParts {
   readonly device: FuseDevice;
   readonly vfs: Vfs;
   readonly lister: ListerProcess;
+  readonly probe: Probe;
   /** Another process has served the mount before. */
   readonly isAdopted: boolean;
   /** null: kiseki has mounted the device itself. */
@@ -48,7 +52,10 @@ export class SessionContext implements OperationContext {
   readonly notifier: Notifier;
   readonly names: KernelNames;
   readonly pages: PageCache;
-  readonly failedDirectWriters = new Set<HandleId>();
+  readonly pageSettings: PageCacheSettings;
+  readonly sizes: KernelSizes;
+  readonly probe: Probe;
+  readonly rollbacks = new Rollbacks();
   readonly pageStore: PageStore | null;
   readonly immutable: ImmutableCache | null;
   readonly lookahead: Lookahead | null;
@@ -66,12 +73,10 @@ export class SessionContext implements OperationContext {
   readonly #device: FuseDevice;
   readonly #anonymous: Account | null;
   readonly #skipsOpen: boolean;
-  readonly #pageSettings: { readonly writebackCache: boolean; readonly sharedMappings: boolean };
-  /** Kernel features that each open or write checks. Known after INIT. */
-  #hasDirectIoMappings = false;
+  /** Each write checks this feature of the kernel. It is known after INIT. */
   #kernelFlagsKillPriv = false;
 
-  constructor({ device, vfs, lister, isAdopted, passed, deviceNumber }: ContextParts, settings: SessionSettings) {
+  constructor({ device, vfs, lister, probe, isAdopted, passed, deviceNumber }: ContextParts, settings: SessionSettings) {
     const { isImmutable = false, writebackCache = false, sharedMappings = false, notes = null } = settings;
     const { fd } = device;
     this.vfs = vfs;
@@ -83,7 +88,8 @@ export class SessionContext implements OperationContext {
     this.#device = device;
     this.#anonymous = settings.anonymous ?? null;
     this.#skipsOpen = settings.skipsOpen === true;
-    this.#pageSettings = { writebackCache, sharedMappings };
+    this.probe = probe;
+    this.pageSettings = { writebackCache, sharedMappings, hasDirectIoMappings: false, probe };
 
     const nodeIds = new NodeIdTable(notes);
     const immutable = isImmutable ? new ImmutableCache(vfs, notes?.knownInodes) : null;
@@ -96,8 +102,8 @@ export class SessionContext implements OperationContext {
 
     const namesKeptMs = 1000 * Math.max(settings.entryTimeoutSec, settings.negativeTimeoutSec);
     const leasesAttributes = !isImmutable && needsLease(replySettings.attrTimeout);
-    const sizes = new LoweredSizes(lister, nodeIds);
-    this.notifier = new Notifier({ fd, nodeIds, request: this.request, sizes, immutable, namesKeptMs, leasesAttributes }, settings.log);
+    this.notifier = new Notifier({ fd, nodeIds, request: this.request, immutable, namesKeptMs, leasesAttributes }, settings.log);
+    this.sizes = new KernelSizes({ vfs, notifier: this.notifier, probe }, writebackCache || isImmutable);
     this.names = this.notifier.names;
     this.pages = this.notifier.pages;
     this.pageStore = !isAdopted && !writebackCache && device.kernel.has("zeroingStore") ? new PageStore(fd) : null;
@@ -105,11 +111,6 @@ export class SessionContext implements OperationContext {
     const cachesLookups = isImmutable || Math.min(settings.attrTimeoutSec, settings.entryTimeoutSec) > 0;
     this.lookahead = cachesLookups ? new Lookahead({ vfs, names: this.names, nodeIds, lister }) : null;
   }
-
-  readonly isDirectIo = (flags: number, isEmpty: boolean): boolean =>
-    bypassesPageCache(flags, this.#pageSettings, this.#hasDirectIoMappings, isEmpty);
-
-  readonly isDirectWriter = (flags: number, hasReaders: boolean): boolean => writesPastPageCache(flags, this.#pageSettings, hasReaders);
 
   readonly killsPrivileges = (flagged: boolean): boolean => flagged || (!this.#kernelFlagsKillPriv && this.request.uid !== 0);
 
@@ -132,7 +133,7 @@ export class SessionContext implements OperationContext {
   start(passthrough: boolean, { log, notes = null }: SessionSettings): void {
     const { kernel, fd } = this.#device;
     this.request.rootIno = this.nodeIds.rootIno = this.vfs.rootIno;
-    this.#hasDirectIoMappings = kernel.has("directIoMappings");
+    this.pageSettings.hasDirectIoMappings = kernel.has("directIoMappings");
     this.#kernelFlagsKillPriv = kernel.has("killPrivileges");
     this.kernelChecksFlags = kernel.has("fileAttributes");
     if (!kernel.has("expireOnly")) this.names.disable();

@@ -40,6 +40,7 @@ export interface WaitingCall {
   readonly pid: number;
   readonly atMs: number;
   readonly isFlush: boolean;
+  readonly operation: { readonly name: string };
   /** Set for an O_DIRECT read or write, which may get no INTERRUPT: see ../ops/direct-io.ts. */
   readonly directHandle: HandleId | null;
   /** It may have changed something. */
@@ -118,12 +119,18 @@ export function beforeEffect(call: WaitingCall): void {
 }
 
 /** The error that ends the call, or null if it keeps waiting. */
-function errorFor({ pid, isFlush, directHandle, isWoken, isInDoubt }: WaitingCall, ageMs: number, node: NodeState): FsError | null {
+function errorFor(
+  { pid, operation, isFlush, directHandle, isWoken, isInDoubt }: WaitingCall,
+  ageMs: number,
+  node: NodeState,
+): FsError | null {
   if (node.hasTimedOut(ageMs)) return new FsError("EIO", "the storage node has not responded in time", { cause: "timeout" });
   if (isFlush && node.isSilent && isBeingKilled(pid)) return INTERRUPTED;
   if ((!isWoken && directHandle === null) || ageMs < INTERRUPTIBLE_AFTER_MS) return null;
   const signal = pendingSignal(pid);
   if (signal === "fatal") return INTERRUPTED;
+  // A read has no effect, so any signal that is meant to interrupt it can.
+  if (!isWoken && operation.name === "read" && (signal === "other" || signal === "terminating")) return INTERRUPTED;
   if (!node.isSilent) return null;
   // Another part of the same call may be in doubt.
   if (!isWoken) return signal === "terminating" ? IN_DOUBT : null;

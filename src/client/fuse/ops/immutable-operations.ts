@@ -4,8 +4,9 @@
  */
 import { FsError } from "#client/fs/posix/errno.ts";
 import { NO_HANDLE, type Opened } from "#client/fs/posix/vfs.ts";
+import { bytesOf } from "../wire/replies.ts";
 import { OPERATIONS, type Operation } from "./operations.ts";
-import { bytesOf, readImmutable } from "./read.ts";
+import { readImmutable } from "./read.ts";
 
 const OPENED: Opened = { handle: NO_HANDLE, keepCache: true, noFlush: true, directIo: false, backing: null };
 

@@ -1,7 +1,7 @@
 /** flock(2) and fcntl(2) lock requests. The kernel's ranges are inclusive, and the Vfs's are half-open. */
 
 import { FsError } from "#client/fs/posix/errno.ts";
-import type { ConflictingLock, LockRequest, Offset } from "#client/fs/posix/vfs.ts";
+import { after, type ConflictingLock, type LockRequest, type Offset } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
@@ -39,8 +39,11 @@ export function getLock({ vfs, request }: OperationContext): MaybePromise<Confli
   return vfs.testLock(request.ino, request.u64(BODY + k.fuse_lk_in.fh), lockRequest(request));
 }
 
-export function setLock({ vfs, request, caller }: OperationContext): MaybePromise<void> {
+export function setLock({ vfs, request, caller, sizes }: OperationContext): MaybePromise<void> {
   if (vfs.setLock === undefined) throw new FsError("ENOSYS");
   const wait = request.opcode === k.FUSE_SETLKW;
-  return vfs.setLock(caller(), request.ino, request.u64(BODY + k.fuse_lk_in.fh), lockRequest(request), wait);
+  const [{ ino }, lock] = [request, lockRequest(request)];
+  const done = vfs.setLock(caller(), ino, request.u64(BODY + k.fuse_lk_in.fh), lock, wait);
+  // The holder must see all earlier writes, even with a call that never asks for the size, such as sendfile(2).
+  return lock.type === "unlock" ? done : after(done, () => after(sizes.align(ino), () => undefined));
 }

@@ -11,6 +11,7 @@ import {
   type Name,
   type Opened,
   type OpenedFile,
+  OpenFlag,
   type Vfs,
 } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
@@ -19,6 +20,7 @@ import { STORED_MAX_BYTES } from "../invalidate/page-store.ts";
 import type { IoModes, OpenRequest } from "../passthrough/io-modes.ts";
 import { swapRoot } from "../wire/node-ids.ts";
 import { BODY } from "../wire/requests.ts";
+import { bypassesPageCache, writesPastPageCache } from "./direct-io.ts";
 import type { OperationContext } from "./operation-context.ts";
 
 /** The name in a TMPFILE request, which arrives here as a CREATE. No file can have it. */
@@ -33,8 +35,14 @@ export interface OpenReply {
 }
 
 export function openFile(context: OperationContext): MaybePromise<OpenReply> {
-  const { ino } = context.request;
-  return after(openHandle(context), (reply) => withContent(context, ino, reply));
+  const { request, sizes } = context;
+  const { ino, pid } = request;
+  const flags = request.u32(BODY + k.fuse_open_in.flags);
+  const open = (): MaybePromise<OpenReply> => after(openHandle(context), (reply) => withContent(context, ino, reply));
+  if ((flags & OpenFlag.O_TRUNC) !== 0) return sizes.openTruncated(pid, ino, open);
+  if ((flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDWR) return open();
+  // The pages of a mapping are written back only up to the kernel's size.
+  return after(open(), (reply) => after(sizes.align(ino), () => reply));
 }
 
 /** Applies page-store.ts. */
@@ -105,10 +113,13 @@ function tmpfile(vfs: Vfs, caller: Caller, directory: number, mode: number, flag
   return vfs.tmpfile(caller, directory, mode, flags);
 }
 
-function withIoMode({ isDirectIo, isDirectWriter, pages }: OperationContext, ino: number, flags: number, file: OpenedFile): Opened {
-  const { handle, keepCache, noFlush, backing, hasReaders = false, isEmpty = false } = file;
-  if (!isDirectWriter(flags, hasReaders))
-    return { handle, keepCache, noFlush, backing, directIo: isDirectIo(flags, isEmpty), isSerial: false };
+function withIoMode({ pageSettings, pages, sizes }: OperationContext, ino: number, flags: number, file: OpenedFile): Opened {
+  const { handle, keepCache, noFlush, backing } = file;
+  if (!writesPastPageCache(flags, file, pageSettings)) {
+    const directIo = bypassesPageCache(flags, file, pageSettings);
+    if (!directIo && (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY) sizes.noteCachedWriter(ino);
+    return { handle, keepCache, noFlush, backing, directIo, isSerial: false };
+  }
   pages.openedEmpty(ino, handle);
   return { handle, keepCache: false, noFlush, backing, directIo: true, isSerial: true };
 }
@@ -145,11 +156,11 @@ export function openDirectory({ vfs, request }: OperationContext): MaybePromise<
   return after(vfs.opendir(request.ino), (handle) => after(vfs.listingCache?.(handle) ?? "none", (cache) => ({ handle, cache })));
 }
 
-export function releaseFile({ vfs, request, modes, pages, failedDirectWriters }: OperationContext): MaybePromise<void> {
+export function releaseFile({ vfs, request, modes, pages, rollbacks }: OperationContext): MaybePromise<void> {
   const { ino } = request;
   const handle = request.u64(BODY + k.fuse_release_in.fh);
   modes?.leave(ino, handle);
-  failedDirectWriters.delete(handle);
+  rollbacks.forget(ino, handle);
   pages.forget(ino);
   return vfs.release(ino, handle);
 }

@@ -1,13 +1,19 @@
 /** The session state available to an operation. */
-import type { Caller, HandleId, Vfs } from "#client/fs/posix/vfs.ts";
+
+import type { SharedVfs } from "#client/fs/posix/kernel-view.ts";
+import type { Caller, HandleId } from "#client/fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import type { Notifier } from "../invalidate/notifier.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import type { PageStore } from "../invalidate/page-store.ts";
 import type { Lookahead } from "../lookahead/lookahead.ts";
 import type { IoModes } from "../passthrough/io-modes.ts";
+import type { KernelSizes } from "../size/kernel-sizes.ts";
+import type { Probe } from "../size/probe.ts";
+import type { Rollbacks } from "../size/rollback.ts";
 import type { Replies } from "../wire/replies.ts";
 import type { RequestCaller, RequestReader } from "../wire/requests.ts";
+import type { PageCacheSettings } from "./direct-io.ts";
 import type { DirectoryBufferPool } from "./directory-buffer.ts";
 import type { WriteAccess } from "./write-access.ts";
 
@@ -20,15 +26,20 @@ export type SenderAccess = Pick<WriteAccess, "takeProof" | "descriptorsOf">;
 export type CommandHandler = (caller: Caller, ino: number, request: string, access: SenderAccess) => Promise<string>;
 
 export interface OperationContext {
-  readonly vfs: Vfs;
+  readonly vfs: SharedVfs;
   readonly request: RequestReader;
   readonly replies: Replies;
   readonly directories: DirectoryBufferPool;
-  readonly notifier: Pick<Notifier, "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills" | "sizes">;
+  readonly notifier: Pick<
+    Notifier,
+    "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills" | "dropRange" | "whileWritebackWaits"
+  >;
   readonly names: KernelNames;
   readonly pages: PageCache;
-  /** Handles through which an O_DIRECT write has failed since their last truncation (direct-io.ts). */
-  readonly failedDirectWriters: Set<HandleId>;
+  readonly pageSettings: PageCacheSettings;
+  readonly sizes: KernelSizes;
+  readonly probe: Probe;
+  readonly rollbacks: Rollbacks;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */
   readonly pageStore: PageStore | null;
   /** null: the kernel caches no names or no attributes. */
@@ -45,10 +56,6 @@ export interface OperationContext {
   readonly kernelChecksFlags: boolean;
   /** The kernel enforces POSIX ACLs. */
   readonly hasAcls: boolean;
-  /** Whether a descriptor that is opened with these flags gets FOPEN_DIRECT_IO. */
-  readonly isDirectIo: (flags: number, isEmpty: boolean) => boolean;
-  /** Whether a write-only descriptor gets it for speed. */
-  readonly isDirectWriter: (flags: number, hasReaders: boolean) => boolean;
   /** Whether a write or truncation clears set-id bits. `flagged`: the request has the KILL_SUIDGID flag. */
   readonly killsPrivileges: (flagged: boolean) => boolean;
   /** Whether an immutable mount may do without these requests. */

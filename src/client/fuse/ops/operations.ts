@@ -6,6 +6,7 @@
 import { LINEAGE_XATTR } from "#client/control/lineage.ts";
 import { REPORT_XATTR } from "#client/control/mount-report.ts";
 import { ACCESS_ACL } from "#client/fs/posix/acl.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   after,
@@ -18,9 +19,9 @@ import {
   type StatFs,
 } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import { isSeenInWrite } from "#common/process/system/current-syscall.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
+import { bytesOf } from "../wire/replies.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
@@ -30,7 +31,7 @@ import { getLock, lockOwner, setLock } from "./locks.ts";
 import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
 import type { OperationContext } from "./operation-context.ts";
-import { bytesOf, read } from "./read.ts";
+import { read } from "./read.ts";
 import { copyFileRange, fallocate, write } from "./write.ts";
 import {
   checkNameToRead,
@@ -68,8 +69,8 @@ type EmptyCall = (context: OperationContext) => MaybePromise<void>;
 type Reply<T> = TypedOperation<T>["reply"];
 
 const replyOk: Reply<void> = ({ replies }, req) => replies.ok(req);
-const replyEntry: Reply<NamedAttr> = (context, req, { directory, name, attr }) =>
-  context.replies.entry(req, attr, mayKeepName(context, directory, name, attr));
+const replyEntry: Reply<NamedAttr> = (context, req, { directory, name, attr, isAlias = false }) =>
+  context.replies.entry(req, attr, !isAlias && mayKeepName(context, directory, name, attr));
 const replyAttr: Reply<Attr> = ({ replies }, req, attr) => replies.attr(req, attr);
 const replyXattr: Reply<XattrReply> = ({ replies }, req, response) =>
   typeof response === "number" ? replies.size(req, response) : replies.bytes(req, response);
@@ -90,7 +91,7 @@ function createOperation(
       const directory = context.request.ino;
       return changing(context, [directory], () => {
         const { name, created } = call(context);
-        return after(created, (attr) => ({ directory, name, attr }));
+        return after(created, (attr) => ({ directory, name, attr: context.sizes.entryReply(attr) }));
       });
     },
     reply: replyEntry,
@@ -112,18 +113,14 @@ function setattrChange(request: RequestReader): SetAttr {
   return change;
 }
 
-function setattr({ vfs, request, caller, modes, failedDirectWriters }: OperationContext): MaybePromise<Attr> {
+function setattr({ vfs, request, caller, modes, sizes, rollbacks }: OperationContext): MaybePromise<Attr> {
   const { ino, generation } = request;
   const valid = request.u32(BODY + k.fuse_setattr_in.valid);
   const who = caller(0, (valid & k.FATTR_KILL_SUIDGID) !== 0);
   const handle = valid & k.FATTR_FH ? request.u64(BODY + k.fuse_setattr_in.fh) : null;
   const change = setattrChange(request);
-  if (handle !== null && change.size !== undefined) {
-    const hasFailed = failedDirectWriters.delete(handle);
-    // A write with a bad address fails without a request.
-    change.mayBeRollback = () => hasFailed || isSeenInWrite(who.pid);
-  }
-  const changed = vfs.setattr(who, ino, change, handle);
+  if (handle !== null && change.size !== undefined) change.isRollback = rollbacks.checkFor(who.pid, ino, handle);
+  const changed = sizes.setattr(who.pid, ino, change.size, () => vfs.setattr(who, ino, change, handle));
   if (modes === null) return changed;
   const settle = (attr: Attr): MaybePromise<Attr> => {
     modes.changed(ino, generation);
@@ -189,31 +186,46 @@ function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePro
   return vfs.setxattr(who, request.ino, name, value, request.u32(BODY + k.fuse_setxattr_in.flags));
 }
 
+function removexattr(context: OperationContext): MaybePromise<void> {
+  const { vfs, request, caller, hasAcls, probe } = context;
+  const probing = probe.senderOf(request);
+  // The probe only wants the inode's lock. After an error, inotify reports no change.
+  if (probing !== undefined) return after(probing.whileLocked?.(), () => Promise.reject(new FsError("ENODATA")));
+  return changing(
+    context,
+    [request.ino],
+    () => vfs.removexattr(caller(), request.ino, checkXattrName(request.lastName(BODY), hasAcls)),
+    false,
+  );
+}
+
 export const OPERATIONS: readonly Operation[] = [
   operation<NamedAttr>({
     name: "lookup",
-    call: ({ vfs, request, names, pages, lookahead }) => {
+    call: ({ vfs, request, names, pages, lookahead, sizes, probe }) => {
       const directory = request.ino;
       const { pid } = request;
       const name = request.lastName(BODY);
-      return after(vfs.lookup(directory, name, pid), (attr) => {
-        const found = { directory, name, attr };
-        if (attr !== null) lookahead?.found(directory);
-        const ending = attr === null ? null : (names.endingFor(pid, attr.ino) ?? pages.beforeSize(attr));
-        return ending === null ? found : ending.then(() => found);
+      const probing = probe.senderOf(request);
+      if (probing !== undefined) return after(probing.lookup(), (attr) => ({ directory, name, attr, isAlias: true }));
+      return after(vfs.lookup(directory, name, pid), (attr): MaybePromise<NamedAttr> => {
+        if (attr === null) return { directory, name, attr };
+        lookahead?.found(directory);
+        const ending = names.endingFor(pid, attr.ino) ?? pages.beforeSize(attr);
+        return after(ending?.then(() => sizes.lookupReply(attr)) ?? sizes.lookupReply(attr), (shown) => ({ directory, name, attr: shown }));
       });
     },
     reply: replyEntry,
   }),
   operation<{ attr: Attr; isStatx: boolean }>({
     name: "getattr",
-    call: ({ vfs, request, pages, notifier }) => {
+    call: ({ vfs, request, pages, sizes, rollbacks }) => {
       const isStatx = request.opcode === FUSE_STATX;
-      const ofHandle = request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH;
-      const found =
-        notifier.sizes.replyFor(request.pid, request.ino) ??
-        vfs.getattr(request.ino, ofHandle ? request.u64(BODY + k.fuse_getattr_in.fh) : null);
-      return after(found, (attr) => pages.beforeSize(attr)?.then(() => ({ attr, isStatx })) ?? { attr, isStatx });
+      const isForIo = (request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH) !== 0;
+      const { ino, pid } = request;
+      rollbacks.noteRequestOf(pid);
+      const coherent = after(vfs.getattr(ino), (attr) => pages.beforeSize(attr)?.then(() => attr) ?? attr);
+      return after(coherent, (seen) => after(sizes.getattrReply(pid, seen, isForIo), (attr) => ({ attr, isStatx })));
     },
     reply: ({ replies }, req, { attr, isStatx }) => (isStatx ? replies.statx(req, attr) : replies.attr(req, attr)),
   }),
@@ -258,7 +270,7 @@ export const OPERATIONS: readonly Operation[] = [
     name: "create",
     call: (context) => changing(context, [context.request.ino], createFile),
     reply: (context, req, { directory, name, attr, opened, backingId }) =>
-      context.replies.created(req, attr, opened, backingId, mayKeepName(context, directory, name, attr)),
+      context.replies.created(req, context.sizes.entryReply(attr), opened, backingId, mayKeepName(context, directory, name, attr)),
   }),
   operation<OpenReply>({
     name: "open",
@@ -273,14 +285,15 @@ export const OPERATIONS: readonly Operation[] = [
     reply: ({ replies }, req, bytes) => replies.written(req, bytes),
     moved: (bytes) => bytes,
   }),
-  empty("flush", ({ vfs, request, caller }) => {
+  empty("flush", ({ vfs, request, caller, sizes }) => {
+    sizes.noteRequestOf(request.pid, request.ino);
     const at = k.fuse_flush_in;
     return vfs.flush(caller(), request.ino, request.u64(BODY + at.fh), lockOwner(request, BODY + at.lock_owner));
   }),
   empty("release", releaseFile),
-  empty("fsync", ({ vfs, request, caller }) => {
+  empty("fsync", ({ vfs, request, caller, sizes }) => {
     const dataOnly = (request.u32(BODY + k.fuse_fsync_in.fsync_flags) & k.FUSE_FSYNC_FDATASYNC) !== 0;
-    return vfs.fsync(caller(), request.ino, request.u64(BODY + k.fuse_fsync_in.fh), dataOnly);
+    return sizes.whileLocked(request.pid, request.ino, vfs.fsync(caller(), request.ino, request.u64(BODY + k.fuse_fsync_in.fh), dataOnly));
   }),
   empty("fallocate", fallocate),
   operation<Offset>({
@@ -343,14 +356,7 @@ export const OPERATIONS: readonly Operation[] = [
     },
     reply: replyXattr,
   }),
-  empty("removexattr", (context) =>
-    changing(
-      context,
-      [context.request.ino],
-      ({ vfs, request, caller, hasAcls }) => vfs.removexattr(caller(), request.ino, checkXattrName(request.lastName(BODY), hasAcls)),
-      false,
-    ),
-  ),
+  empty("removexattr", removexattr),
   operation<Uint8Array>({
     name: "ioctl",
     call: (context) => (isChangingIoctl(context) ? changing(context, [context.request.ino], ioctl, false) : ioctl(context)),

@@ -4,6 +4,7 @@ import { after, NO_HANDLE, type ReadResult } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { DiskRange } from "#common/process/disk-range.ts";
 import { FUSE_READ_LOCKOWNER, fuse_read_in } from "#ffi/libfuse3/kernel.ts";
+import { bytesOf } from "../wire/replies.ts";
 import { BODY } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 
@@ -16,12 +17,6 @@ export interface DiskRead {
   release(): void;
 }
 
-export function bytesOf({ pieces }: ReadResult): number {
-  let total = 0;
-  for (const piece of pieces) total += piece.length;
-  return total;
-}
-
 /** The kernel rejects a reply of more than the requested `size`. */
 function checked(result: ReadResult, size: number, canResize: boolean): ReadResult {
   const total = bytesOf(result);
@@ -32,15 +27,19 @@ function checked(result: ReadResult, size: number, canResize: boolean): ReadResu
   throw new RangeError(`read returned ${total} bytes: expected at most ${size}`);
 }
 
-export function read({ vfs, request, caller, pages, notifier }: OperationContext): MaybePromise<ReadResult> {
+export function read({ vfs, request, caller, pages, notifier, sizes }: OperationContext): MaybePromise<ReadResult> {
   const at = fuse_read_in;
   const who = caller();
   who.isCached = (request.u32(BODY + at.read_flags) & FUSE_READ_LOCKOWNER) === 0;
-  if (who.isCached) pages.forget(request.ino);
-  const size = request.u32(BODY + at.size);
-  if (who.isCached) notifier.refills.read(request.ino, request.offset(BODY + at.offset), size);
+  const { ino } = request;
+  const [offset, size] = [request.offset(BODY + at.offset), request.u32(BODY + at.size)];
   who.handle = request.u64(BODY + at.fh);
-  const result = vfs.read(who, request.ino, who.handle, request.offset(BODY + at.offset), size);
+  const fillPages = (): MaybePromise<ReadResult> => {
+    pages.forget(ino);
+    notifier.refills.read(ino, offset, size);
+    return vfs.read(who, ino, who.handle, offset, size);
+  };
+  const result = who.isCached ? sizes.read(who.pid, ino, offset, size, fillPages) : vfs.read(who, ino, who.handle, offset, size);
   return result instanceof Promise ? result.then((read) => checked(read, size, true)) : checked(result, size, true);
 }
 

@@ -38,7 +38,7 @@ export class RootSquash {
 
   /** Checks the current request, which root has sent. @throws FsError EACCES, EPERM */
   check(operation: Operation["name"], context: OperationContext): MaybePromise<void> {
-    if (this.#anonymous.uid === 0) return;
+    if (this.#anonymous.uid === 0 || context.probe.senderOf(context.request) !== undefined) return;
     const { request } = context;
     const { ino } = request;
     // Unmounting opens the mount's root to sync it, so only its listing is refused.
@@ -97,7 +97,7 @@ export class RootSquash {
     const truncates = has(k.FATTR_SIZE);
     const touches = !truncates && has(k.FATTR_ATIME | k.FATTR_MTIME);
     const setsTimes = touches && !(has(k.FATTR_ATIME_NOW) && has(k.FATTR_MTIME_NOW));
-    return after(this.#vfs.getattr(request.ino, null), (attr) => {
+    return after(this.#vfs.getattr(request.ino), (attr) => {
       const givesAway = has(k.FATTR_UID) && uid !== this.#anonymous.uid;
       const joinsGroup = has(k.FATTR_GID) && gid !== this.#anonymous.gid && gid !== attr.gid;
       const needsOwner = setsTimes || has(k.FATTR_MODE | k.FATTR_UID | k.FATTR_GID);
@@ -114,7 +114,7 @@ export class RootSquash {
   }
 
   #requireMayRemove(parent: number, name: Name): MaybePromise<void> {
-    return after(this.#vfs.getattr(parent, null), (directory) => {
+    return after(this.#vfs.getattr(parent), (directory) => {
       this.#requireBits(directory, WRITE | SEARCH);
       if ((directory.mode & STICKY) === 0 || this.#owns(directory)) return;
       return after(this.#vfs.lookup(parent, name), (found) => {
@@ -124,13 +124,13 @@ export class RootSquash {
   }
 
   #requireOwner(ino: number): MaybePromise<void> {
-    return after(this.#vfs.getattr(ino, null), (attr) => {
+    return after(this.#vfs.getattr(ino), (attr) => {
       if (!this.#owns(attr)) throw new FsError("EPERM");
     });
   }
 
   #requireAccess(ino: number, bits: number): MaybePromise<void> {
-    return after(this.#vfs.getattr(ino, null), (attr) => this.#requireBits(attr, bits));
+    return after(this.#vfs.getattr(ino), (attr) => this.#requireBits(attr, bits));
   }
 
   #requireBits(attr: Attr, bits: number): void {

@@ -13,7 +13,7 @@ import type { OperationContext } from "./operation-context.ts";
 const MAX_COPY_BYTES = 0xffff_f000;
 
 export function write(context: OperationContext): MaybePromise<number> {
-  const { vfs, request, caller, pages, killsPrivileges } = context;
+  const { vfs, request, caller, pages, sizes, notifier, killsPrivileges } = context;
   const at = k.fuse_write_in;
   const { ino } = request;
   const writeFlags = request.u32(BODY + at.write_flags);
@@ -30,16 +30,53 @@ export function write(context: OperationContext): MaybePromise<number> {
     const replacement = { bytes: append ? 0 : data.length, caller: who };
     const written = pages.bypassed(ino, offset, vfs.write(who, ino, handle, offset, data, append), replacement);
     // With FOPEN_DIRECT_IO the kernel sends no FSYNC for O_SYNC, O_DSYNC and RWF_DSYNC.
-    if ((flags & OpenFlag.O_DSYNC) === 0) return written;
-    return after(written, (bytes) => after(vfs.fsync(who, ino, handle, false), () => bytes));
+    const synced =
+      (flags & OpenFlag.O_DSYNC) === 0 ? written : after(written, (bytes) => after(vfs.fsync(who, ino, handle, false), () => bytes));
+    return sizes.write(who, ino, offset, synced);
   }
   pages.forget(ino);
   who.isCached = true;
   who.isWriteback = (writeFlags & k.FUSE_WRITE_CACHE) !== 0;
-  const written = who.isWriteback
-    ? writeBack(context, who, handle, offset, data)
-    : context.notifier.unlessRefilled(ino, offset, data.length, writeCached(context, who, handle, offset, data, append));
-  return typeof written === "number" ? written : context.notifier.whileWriteWaits(ino, offset, data.length, written);
+  const written = who.isWriteback ? writeBack(context, who, handle, offset, data) : writeThroughPages(context, who, offset, data, append);
+  if (typeof written === "number") return written;
+  return who.isWriteback
+    ? notifier.whileWritebackWaits(ino, offset, data.length, written)
+    : notifier.whileWriteWaits(ino, offset, data.length, written);
+}
+
+/** Call it before any error reply to a WRITE. */
+export function noteFailedWrite(
+  { sizes, rollbacks }: OperationContext,
+  { ino, pid, caller, directHandle }: { ino: number; pid: number; caller: RequestCaller | null; directHandle: HandleId | null },
+): void {
+  sizes.noteFailedWrite(ino);
+  const handle = caller?.isCached === false ? caller.handle : directHandle;
+  if (caller?.isWriteback === true) rollbacks.noteFailedWriteback(ino);
+  else if (handle !== null) rollbacks.noteFailedWrite(pid, handle);
+}
+
+/** A write(2) whose bytes the kernel has copied into its pages already. */
+function writeThroughPages(
+  context: OperationContext,
+  who: RequestCaller,
+  offset: Offset,
+  data: Uint8Array,
+  append: boolean,
+): MaybePromise<number> {
+  const { pages, sizes, notifier } = context;
+  const { ino } = context.request;
+  const refuse = async (error: unknown): Promise<never> => {
+    await pages.dropRefused(ino, offset, data.length, (end) => notifier.dropRange(ino, offset, end));
+    throw error;
+  };
+  let writing: MaybePromise<number>;
+  try {
+    writing = writeCached(context, who, who.handle, offset, data, append);
+  } catch (error) {
+    writing = Promise.reject(error);
+  }
+  if (typeof writing !== "number") writing = writing.catch(refuse);
+  return sizes.write(who, ino, offset, notifier.unlessRefilled(ino, offset, data.length, writing));
 }
 
 function writeCached(
@@ -83,8 +120,8 @@ function replaced({ pages }: OperationContext, ino: number, handle: HandleId, of
 }
 
 /** Whether the range begins or ends within a page whose other bytes a mapping may change. */
-function sharesMappedPage({ vfs }: OperationContext, handle: HandleId, offset: Offset, bytes: number): boolean {
-  if (vfs.mayBeMapped?.(handle) !== true) return false;
+function sharesMappedPage({ vfs }: OperationContext, ino: number, handle: HandleId, offset: Offset, bytes: number): boolean {
+  if (vfs.kernelView?.(ino)?.mayHaveDirtyPages !== true) return false;
   const page = BigInt(pageBytes());
   const end = BigInt(offset) + BigInt(bytes);
   return BigInt(offset) % page !== 0n || (end % page !== 0n && end < (vfs.knownSize?.(handle) ?? end));
@@ -97,9 +134,12 @@ export function copyFileRange(context: OperationContext): MaybePromise<number> {
   const to = { ino: request.inoAt(BODY + at.nodeid_out), handle: request.u64(BODY + at.fh_out), offset: request.offset(BODY + at.off_out) };
   const length = Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES);
   // After the reply, the kernel discards every page that the copy touches, even a dirty one. This error makes it copy through its pages.
-  if (sharesMappedPage(context, to.handle, to.offset, length)) throw new FsError("EOPNOTSUPP");
-  const copied = vfs.copyFileRange(caller(), from, to, length);
-  return after(copied, (bytes) => (bytes === 0 ? 0 : replaced(context, to.ino, to.handle, to.offset, bytes)));
+  if (sharesMappedPage(context, to.ino, to.handle, to.offset, length)) throw new FsError("EOPNOTSUPP");
+  const who = caller();
+  const copied = after(vfs.copyFileRange(who, from, to, length), (bytes) =>
+    bytes === 0 ? 0 : replaced(context, to.ino, to.handle, to.offset, bytes),
+  );
+  return context.sizes.write(who, to.ino, to.offset, copied);
 }
 
 export function fallocate(context: OperationContext): MaybePromise<void> {
@@ -108,9 +148,11 @@ export function fallocate(context: OperationContext): MaybePromise<void> {
   const { ino } = request;
   const [handle, mode] = [request.u64(BODY + at.fh), request.u32(BODY + at.mode)];
   const [offset, length] = [request.offset(BODY + at.offset), request.offset(BODY + at.length)];
+  const end = (mode & FallocateMode.KEEP_SIZE) === 0 ? addOffset(offset, length) : 0;
+  const { pid } = request;
   const done = vfs.fallocate(caller(), ino, handle, mode, offset, length);
   // A hole of whole pages shares none with bytes that a mapping may change meanwhile. It must not cost the file its later pages.
   const sharesPage = (BigInt(offset) | BigInt(length)) % BigInt(SMALLEST_PAGE_BYTES) !== 0n;
-  if ((mode & (FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE)) === 0 || !sharesPage || typeof length !== "number") return done;
-  return after(done, () => after(replaced(context, ino, handle, offset, length), () => undefined));
+  const replacesBytes = (mode & (FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE)) !== 0 && sharesPage && typeof length === "number";
+  return context.sizes.fallocate(pid, ino, end, replacesBytes ? after(done, () => replaced(context, ino, handle, offset, length)) : done);
 }

@@ -94,6 +94,12 @@ function putTimeouts(words: Uint32Array, at: number, entry: Timeout, attr: Timeo
   words[(at + fuse_entry_out.attr_valid_nsec) >>> 2] = attr.nsec;
 }
 
+export function bytesOf({ pieces }: ReadResult): number {
+  let total = 0;
+  for (const piece of pieces) total += piece.length;
+  return total;
+}
+
 /** Encodes replies as the kernel's structs, and sends them. Methods return the number of bytes written, or -errno. */
 export class Replies {
   readonly settings: ReplySettings;

@@ -1,19 +1,34 @@
-import { readFileSync } from "node:fs";
+/** Which system call a thread sleeps in. Different calls can send a FUSE server the very same request. */
+import { readFile } from "node:fs/promises";
 
-/** write, writev, pwrite64, pwritev, pwritev2 and io_submit. */
-const WRITE_SYSCALLS = process.arch === "x64" ? [1, 20, 18, 296, 328, 209] : [64, 66, 68, 70, 287, 2];
+/**
+ *   inspection   a read, a stat or an open
+ *   unknown      this process may not trace the thread, or cannot see it
+ */
+export type SyscallKind = "lseek" | "ftruncate" | "inspection" | "other" | "unknown";
+
+/**
+ * From asm/unistd_64.h and asm-generic/unistd.h. The inspections are read, readv, pread64, preadv, preadv2, fstat, newfstatat, statx, openat,
+ * io_submit and io_uring_enter. 93 and 194 are ftruncate and ftruncate64 of 32-bit applications.
+ */
+const NUMBERS =
+  process.arch === "x64"
+    ? { lseek: [8], ftruncate: [77, 93, 194], inspection: [0, 19, 17, 295, 327, 5, 262, 332, 257, 209, 426] }
+    : { lseek: [62], ftruncate: [46, 93, 194], inspection: [63, 65, 67, 69, 286, 80, 79, 291, 56, 2, 426] };
 /** The kernel names the call only once the thread sleeps. One that has just sent a request may first wait this long for a CPU. */
 const RUNNING_MAX_MS = 500;
+/** A worker thread of io_uring shows its creator's registers, but no stack pointer and no program counter. */
+const KERNEL_WORKER = / 0x0 0x0\n$/;
 
-/** Whether a thread sleeps in a system call that writes. Also false if this process may not trace it, or cannot see it. */
-export function isSeenInWrite(pid: number): boolean {
-  try {
-    for (let waitedMs = 0; ; waitedMs++) {
-      const call = readFileSync(`/proc/${pid}/syscall`, "latin1");
-      if (!call.startsWith("running") || waitedMs >= RUNNING_MAX_MS) return WRITE_SYSCALLS.includes(Number.parseInt(call, 10));
-      Bun.sleepSync(1);
-    }
-  } catch {
-    return false;
+export async function syscallOf(pid: number): Promise<SyscallKind> {
+  for (let waitedMs = 0; waitedMs < RUNNING_MAX_MS; waitedMs++) {
+    const line = await readFile(`/proc/${pid}/syscall`, "latin1").catch(() => null);
+    if (line === null) break;
+    if (KERNEL_WORKER.test(line)) return "other";
+    const number = Number.parseInt(line, 10);
+    if (!Number.isNaN(number))
+      return (["lseek", "ftruncate", "inspection"] as const).find((kind) => NUMBERS[kind].includes(number)) ?? "other";
+    await Bun.sleep(1);
   }
+  return "unknown";
 }

@@ -101,7 +101,7 @@ export const KERNEL_FEATURES = {
   parallelDirectWrites: {
     name: "FOPEN_PARALLEL_DIRECT_WRITES",
     since: "6.2",
-    fallback: "Synchronous O_DIRECT writes to one file run one at a time.",
+    fallback: "With shared_mmap=none, synchronous writes to one file run one at a time.",
   },
   expireOnly: {
     name: "FUSE_HAS_EXPIRE_ONLY",

@@ -60,7 +60,7 @@ export async function commitRelocation(
   const followsKernel = inode.inKernel.arePagesCurrent;
   if (inode.committed(result.seq, attributes)) content.replaceStored(maps);
   else content.forgetStored();
-  if (followsKernel) inode.inKernel.pagesMatch(attributes.generation);
+  if (followsKernel) inode.inKernel.markPagesCurrent(attributes.generation);
   // The merge of a mapped page would otherwise read its base from a chunk that is about to be deleted.
   for (const bases of content.pageBases) bases.overlay(relocation.changesOf(bases));
   return relocated;

@@ -1,0 +1,103 @@
+/** Bounds on the kernel's size of a file (i_size), once that may differ from the file's. ../../fuse/size/kernel-sizes.ts has the rules. */
+import { maxOffset, minOffset } from "./offsets.ts";
+import type { Offset } from "./vfs.ts";
+
+/** Bytes [start, end) of a file. */
+export interface ByteSpan {
+  readonly start: Offset;
+  readonly end: Offset;
+}
+
+export class SizeBounds {
+  /** The kernel lacks no other mount's change of the size. It learns of this mount's own writes by itself. */
+  isSettled = true;
+  /** Counts the replies that have forced a size. */
+  forcedReplies = 0;
+  #atLeast: Offset;
+  #atMost: Offset;
+  /** The least size that a writer can find. It includes earlier writes, which update the size before they release the inode's lock. */
+  #atLeastForWriters: Offset;
+  /** The end of the bytes that READs have put into the page cache. */
+  #cachedTo: Offset = 0;
+  /** A size that the kernel sets as soon as the calling thread runs again, and the upper bound that holds from then on. */
+  #forced: { readonly size: Offset; atMost: Offset } | null = null;
+
+  /** `size`: the file's size, which the kernel has too unless a write is still in progress. */
+  constructor(size: Offset, mayBeWriting: boolean) {
+    this.#atLeast = mayBeWriting ? 0 : size;
+    this.#atMost = this.#atLeastForWriters = size;
+  }
+
+  get atLeast(): Offset {
+    return this.#atLeast;
+  }
+
+  get atMost(): Offset {
+    return this.#atMost;
+  }
+
+  /** The upper bound once the kernel has applied the last forced size. */
+  get atMostAfterForced(): Offset {
+    return this.#forced?.atMost ?? this.#atMost;
+  }
+
+  /** The cached bytes that may lie beyond the kernel's size, where it can zero them. null: there are none. */
+  get cachedBeyondEnd(): ByteSpan | null {
+    return this.#atLeastForWriters < this.#cachedTo ? { start: this.#atLeastForWriters, end: this.#cachedTo } : null;
+  }
+
+  /** Widens the bounds by a size that the kernel may or may not take. */
+  include(size: Offset): void {
+    this.#atLeast = minOffset(this.#atLeast, size);
+    this.#atLeastForWriters = minOffset(this.#atLeastForWriters, size);
+    this.allowGrowthTo(size);
+  }
+
+  allowGrowthTo(size: Offset): void {
+    this.#atMost = maxOffset(this.#atMost, size);
+    if (this.#forced !== null) this.#forced.atMost = maxOffset(this.#forced.atMost, size);
+  }
+
+  noteCachedTo(end: Offset): void {
+    this.#cachedTo = maxOffset(this.#cachedTo, end);
+  }
+
+  /** Records that the pages of `cachedBeyondEnd` are being dropped. */
+  noteDropped(): void {
+    this.#cachedTo = 0;
+  }
+
+  /** Records the reply to a write that ends at `end`. */
+  noteWriteReply(end: Offset): void {
+    this.allowGrowthTo(end);
+    this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, end);
+  }
+
+  /** Records that the kernel has at least this size now. `excludesWriters`: no writer can still act on an earlier size. */
+  noteRaised(size: Offset, excludesWriters: boolean): void {
+    this.#atLeast = maxOffset(this.#atLeast, minOffset(size, this.#forced?.size ?? size));
+    if (excludesWriters) this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, this.#atLeast);
+  }
+
+  /** Records that the kernel has at most this size now. */
+  noteLowered(size: Offset): void {
+    this.#atMost = minOffset(this.#atMost, size);
+    if (this.#forced !== null) this.#forced.atMost = minOffset(this.#forced.atMost, size);
+  }
+
+  /** Records a reply whose size the kernel always takes, such as that to a SETATTR. */
+  noteForcedReply(size: Offset): void {
+    this.include(size);
+    this.forcedReplies++;
+    this.#forced = { size, atMost: size };
+  }
+
+  /** Records that the kernel has applied the last forced size. */
+  confirmForced(): void {
+    if (this.#forced === null) return;
+    const { size, atMost } = this.#forced;
+    this.#forced = null;
+    this.#atMost = atMost;
+    if (this.isSettled && atMost === size) this.#atLeastForWriters = size;
+  }
+}

@@ -1,0 +1,34 @@
+/**
+ * The body of `kiseki mount-probe`, which makes one system call on the mount at a time (probe.ts). Each message on its standard input is
+ * "size NAME" or "lock NAME", and gets one line of output: the result, or -errno. The first line says that it has started.
+ *
+ * It is a process of its own: a thread that waits for its own mount cannot be killed, and would keep a crashed mount process from exiting.
+ */
+import { writeSync } from "node:fs";
+import { POLLIN } from "#ffi/libc/constants.ts";
+import { cachedSize, removeAttribute } from "#ffi/libc/directories.ts";
+import { poll, read } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
+
+const STDIN = 0;
+const STDOUT = 1;
+const FOREVER = -1;
+const MESSAGE_MAX_BYTES = 256;
+
+/** Returns at the end of the input. */
+export function runProbe(mountpoint: string): void {
+  using message = new MappedMemory(MESSAGE_MAX_BYTES);
+  using input = new MappedMemory(pollfd.SIZE);
+  input.view.setInt32(pollfd.fd, STDIN, true);
+  input.view.setInt16(pollfd.events, POLLIN, true);
+  writeSync(STDOUT, "0\n");
+  for (;;) {
+    if (poll(input.address, 1, FOREVER) <= 0) continue;
+    const length = read(STDIN, message.address, message.length);
+    if (length <= 0) return;
+    const [call, name = ""] = message.bytes.toString("latin1", 0, length).split(" ");
+    const path = `${mountpoint}/${name}`;
+    writeSync(STDOUT, `${call === "size" ? cachedSize(path) : removeAttribute(path, name)}\n`);
+  }
+}

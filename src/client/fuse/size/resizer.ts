@@ -1,0 +1,205 @@
+/** Raises and lowers the kernel's size of one open file. kernel-sizes.ts decides when. */
+import type { KernelView, SharedVfs } from "#client/fs/posix/kernel-view.ts";
+import { FILE_MAX_BYTES, maxOffset, minOffset } from "#client/fs/posix/offsets.ts";
+import { type Attr, copyAttr, type Offset } from "#client/fs/posix/vfs.ts";
+import { Serial } from "#common/async/serial.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Notifier } from "../invalidate/notifier.ts";
+import { InodeLock } from "./inode-lock.ts";
+import type { Probe } from "./probe.ts";
+
+/** Ends a wait for the probe or for a thread that gets no CPU. Recalls wait for a lowering, so it is well below their limit of 5 s. */
+export const STALLED_MS = 3_000;
+/** A first call may have to start a process on an overloaded machine, and wait for the lock of the mount's root. */
+const PROBE_START_MS = 15_000;
+/** Invalidations that were already on their way can make the kernel ignore some replies. It ignores all while a write extends the file. */
+const LOWERING_TRIES_MAX = 8;
+
+export interface ResizerTools {
+  readonly vfs: SharedVfs;
+  readonly notifier: Pick<Notifier, "pages" | "invalidateAttributes" | "invalidateRange" | "dropRange" | "raiseSize" | "whileReadWaits">;
+  readonly probe: Probe;
+}
+
+/** A copy of the attributes that the kernel must not cache. */
+export function withSize(attr: Attr, size: Offset): Attr {
+  return { ...copyAttr(attr), size, isVolatile: true };
+}
+
+export class Resizer {
+  readonly lock: InodeLock;
+  /** Resolves when this mount's running truncate gets its reply. The kernel ignores all other sizes until then. */
+  truncating: Promise<unknown> | null = null;
+  /** The end of the last write, if that lies beyond the file's end. The kernel takes it as the size once the writer runs again. */
+  overshoot: { readonly end: Offset; readonly expectedUntilMs: number } | null = null;
+  /** The offset from which a short READ may have padded pages with zeros. */
+  paddedFrom: Offset = FILE_MAX_BYTES;
+  readonly #ino: number;
+  readonly #view: KernelView;
+  readonly #tools: ResizerTools;
+  readonly #steps = new Serial();
+  #lastCut: Promise<unknown> | null = null;
+
+  constructor(view: KernelView, tools: ResizerTools) {
+    this.#ino = view.shown.ino;
+    this.#view = view;
+    this.#tools = tools;
+    this.lock = new InodeLock((onAttempt, whileLocked) =>
+      tools.probe.lock(this.#ino, { lookup: () => this.#ignoredAttributes().finally(onAttempt), whileLocked }),
+    );
+  }
+
+  /** After a lowering, the kernel zeroes and drops the pages beyond the new size. This resolves when it has finished; null: it has. */
+  get lastCut(): Promise<unknown> | null {
+    return this.#lastCut;
+  }
+
+  /** Runs a step while the size is neither being raised nor lowered. */
+  inTurn<T>(step: () => Promise<T>): Promise<T> {
+    return this.#steps.run(step);
+  }
+
+  /** Drops the cached bytes beyond the kernel's size, which it may have zeroed. undefined: there are none. */
+  dropBeyondEnd(): Promise<void> | undefined {
+    const bounds = this.#view.trackSize();
+    const span = bounds.cachedBeyondEnd;
+    if (span === null) return undefined;
+    bounds.noteDropped();
+    return this.#tools.notifier.dropRange(this.#ino, span.start, span.end);
+  }
+
+  #dropPadding(): Promise<void> {
+    const start = this.paddedFrom;
+    this.paddedFrom = FILE_MAX_BYTES;
+    return this.#tools.notifier.invalidateRange(this.#ino, start, FILE_MAX_BYTES);
+  }
+
+  /** Raises the kernel's size to the file's, and resolves to that size. `excludesWriters`: no writer can still act on the former size. */
+  raise(excludesWriters: boolean): Promise<Offset> {
+    const { notifier } = this.#tools;
+    const bounds = this.#view.trackSize();
+    return this.#steps.run(async () => {
+      if (bounds.atLeast >= this.#view.shown.size) return this.#view.shown.size;
+      await this.dropBeyondEnd();
+      const attr = copyAttr(this.#view.shown);
+      await notifier.pages.beforeSize(attr);
+      const size = minOffset(attr.size, this.#view.shown.size);
+      bounds.allowGrowthTo(size);
+      // A truncate may have overtaken this size. Later READs find that out by rule 3, but the pages of earlier ones would show zeros.
+      if (this.paddedFrom < size) await this.#dropPadding();
+      await notifier.raiseSize(this.#ino, size);
+      // The file may have been truncated meanwhile.
+      bounds.noteRaised(minOffset(size, this.#view.shown.size), excludesWriters);
+      bounds.isSettled = bounds.atLeast >= this.#view.shown.size;
+      return size;
+    });
+  }
+
+  /** Lowers the kernel's size to the file's, and resolves to whether that has succeeded. No write may get its reply meanwhile. */
+  async lower(): Promise<boolean> {
+    for (;;) {
+      await this.truncating;
+      const outcome = await this.#steps.run(() => this.#lowerOnce());
+      if (outcome !== "overtaken") return outcome === "done";
+    }
+  }
+
+  async #lowerOnce(): Promise<"done" | "failed" | "overtaken"> {
+    const view = this.#view;
+    const bounds = view.trackSize();
+    if (bounds.atMost <= view.shown.size) return "done";
+    if (this.truncating !== null) return "overtaken";
+    const { forcedReplies } = bounds;
+    let size = await this.#sizeAfterReplies();
+    const sizeBefore = size;
+    if (size !== null && size > view.shown.size) size = await this.#cutFrom(size);
+    if (this.truncating !== null || bounds.forcedReplies !== forcedReplies) return "overtaken";
+    if (size === null && this.#tools.probe.isUsable) return "failed";
+    // An earlier write may yet raise the size, but not beyond the file's. Without a probe, the caller's own reply has to lower it.
+    bounds.noteLowered(maxOffset(size ?? 0, view.shown.size));
+    bounds.include(view.shown.size);
+    if (size !== null && size <= view.shown.size) return "done";
+    return size !== null && size !== sizeBefore ? "overtaken" : "failed";
+  }
+
+  /** The kernel's size, once it has applied the last replies to a truncate and to a write. null: the probe has failed. */
+  async #sizeAfterReplies(): Promise<Offset | null> {
+    const bounds = this.#view.trackSize();
+    for (const endMs = performance.now() + STALLED_MS; ; ) {
+      const size = await this.#observe();
+      const expected = this.overshoot !== null && performance.now() < this.overshoot.expectedUntilMs ? this.overshoot.end : 0;
+      const isPending = size !== null && (size > bounds.atMostAfterForced || size < expected);
+      if (isPending && performance.now() < endMs) continue;
+      this.overshoot = null;
+      return size;
+    }
+  }
+
+  /** Lowers the kernel's size from `kernelSize`, and resolves to the size that it has afterwards. null: the probe has failed. */
+  async #cutFrom(kernelSize: Offset): Promise<Offset | null> {
+    const { vfs, notifier } = this.#tools;
+    // This caches two aliases, so that the two calls of an offer need no lock of the directory.
+    await Promise.all([this.#observe(), this.#observe()]);
+    await vfs.leaseEnd?.(this.#ino);
+    const { size } = this.#view.shown;
+    const cut = async (): Promise<Offset | null> => {
+      let found: Offset | null = kernelSize;
+      for (let tries = 0; tries < LOWERING_TRIES_MAX && found !== null && found > size; tries++) found = await this.#offer(size);
+      return found;
+    };
+    const cutting = withTimeout(cut(), STALLED_MS, () => null);
+    // Recalls wait for the cut. Otherwise it could hide a write that another mount finishes meanwhile.
+    void notifier.pages.invalidating(
+      this.#ino,
+      cutting.then(() => undefined),
+    );
+    return await cutting;
+  }
+
+  /**
+   * Offers the kernel a lower size, and resolves to the size that it has afterwards. The call that lowers the size then blocks on the pages
+   * of waiting READs. A second call changes nothing, so it returns.
+   */
+  #offer(size: Offset): Promise<Offset | null> {
+    const bounds = this.#view.trackSize();
+    const { forcedReplies } = bounds;
+    let isDecided = false;
+    const lookup = (): Attr | Promise<Attr> =>
+      isDecided || bounds.forcedReplies !== forcedReplies ? this.#ignoredAttributes() : withSize(this.#view.shown, size);
+    // A running write may have put its bytes into the pages that the kernel is about to zero or drop.
+    bounds.noteCachedTo(bounds.atMost);
+    bounds.include(size);
+    bounds.isSettled = false;
+    const calls = [0, 1].map(() => this.#tools.probe.size(this.#ino, { lookup }));
+    const cut = withTimeout(Promise.all([this.#lastCut, ...calls]), STALLED_MS).then(() => {
+      isDecided = true;
+      if (this.#lastCut === cut) this.#lastCut = null;
+    });
+    this.#lastCut = cut;
+    return Promise.race(calls).finally(() => {
+      isDecided = true;
+    });
+  }
+
+  /** Makes the kernel take this mode and owner, without a change of its size. */
+  refreshAttributes(attr: Attr): Promise<unknown> {
+    return this.#steps.run(async () => {
+      const size = await this.#observe();
+      const { atMost } = this.#view.trackSize();
+      // A write that has had its reply since would be cut off.
+      const lookup = (): Attr | Promise<Attr> =>
+        size === atMost && size === this.#view.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
+      await withTimeout(this.#tools.probe.size(this.#ino, { lookup }), STALLED_MS);
+    });
+  }
+
+  #observe(): Promise<Offset | null> {
+    return withTimeout(this.#tools.probe.size(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS, () => null);
+  }
+
+  /** The kernel ignores the attributes in a reply if they were invalidated after its request. */
+  async #ignoredAttributes(): Promise<Attr> {
+    await this.#tools.notifier.invalidateAttributes(this.#ino);
+    return withSize(this.#view.shown, this.#view.shown.size);
+  }
+}
