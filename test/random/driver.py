@@ -490,9 +490,8 @@ class Driver:
             os.makedirs(path, exist_ok=True)
 
 
-def main():
+def main(driver):
     os.umask(0o022)
-    driver = Driver()
     for line in sys.stdin:
         request = json.loads(line)
         try:
@@ -503,4 +502,5 @@ def main():
         sys.stdout.flush()
 
 
-main()
+if __name__ == "__main__":
+    main(Driver())

@@ -29,12 +29,13 @@ export interface RandomSequences {
 export class MountsModel {
   readonly #paths: readonly string[];
   readonly #local = tempDirectory("local-");
-  readonly #driver = new Driver();
+  readonly driver: Driver;
   #runs = 0;
 
   /** `paths`: the same directory on each mount. */
-  constructor(paths: readonly string[]) {
+  constructor(paths: readonly string[], script?: string) {
     this.#paths = paths;
+    this.driver = new Driver(script);
   }
 
   /** Runs them in a new directory. @throws Error at the first result that differs, or when the trees differ in the end */
@@ -42,13 +43,13 @@ export class MountsModel {
     const directory = `${basename(this.#local)}-${++this.#runs}`;
     const there = join(this.#local, directory);
     const here = this.#paths.map((path) => join(path, directory));
-    await this.#driver.call("mkdir", [[here[0], there]]);
-    const failure = await this.#driver.call<Difference | null>("model", [[here, there], operations]);
+    await this.driver.call("mkdir", [[here[0], there]]);
+    const failure = await this.driver.call<Difference | null>("model", [[here, there], operations]);
     if (failure !== null) {
       const [op, onMounts, onLocal] = [failure.op, ...failure.results].map((value) => JSON.stringify(value));
       throw new Error(`operation ${failure.index + 1}: ${op}\n  mounts: ${onMounts}\n  local: ${onLocal}`);
     }
-    for (const path of here) expect(await this.#driver.call<unknown[]>("compare", [path, there])).toEqual([]);
+    for (const path of here) expect(await this.driver.call<unknown[]>("compare", [path, there])).toEqual([]);
   };
 
   /** Checks random sequences. @throws Error with the sequence that differs */
@@ -72,6 +73,6 @@ export class MountsModel {
   }
 
   async end(): Promise<void> {
-    await this.#driver.end();
+    await this.driver.end();
   }
 }

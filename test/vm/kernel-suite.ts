@@ -7,6 +7,7 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { release } from "node:os";
 import { join } from "node:path";
 import { CACHED_ON_ONE_MOUNT, CACHED_ON_TWO_MOUNTS } from "../random/cached-operations.ts";
+import { MIXED, MIXED_DRIVER, MIXED_QUOTA } from "../random/mixed-operations.ts";
 import { MountsModel } from "../random/mounts-model.ts";
 import { anyOperation, anyOperationViaMounts, SETUP } from "../random/operations.ts";
 import { until } from "../support/deadline.ts";
@@ -199,6 +200,14 @@ test("kill -9 of the mount process: open files, locks and buffered writes surviv
   expect(failures).toBeLessThanOrEqual(3 * KILLS);
   expect([await onB.do("flock f ex"), await onA.do("flock f un"), await onB.do("flock f ex")]).toEqual(["EAGAIN", "ok", "ok"]);
   expect([await onA.end(), await onB.end()]).toEqual(["", ""]);
+});
+
+// It comes late, because the mounts keep the quota for some seconds.
+test("mappings, asynchronous I/O and refused writes on two mounts behave as on ext4", async () => {
+  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", MIXED_QUOTA, "--data-addr", node.addr, "--ca", `${node.dataDir}/pki`]);
+  const model = new MountsModel([a.path, b.path], MIXED_DRIVER);
+  await model.checkRandom({ suite: "test/vm/linux", operations: OPERATIONS / 2, sequenceMax: 60, shrinks: false, ...MIXED });
+  await model.end();
 });
 
 test("both mounts unmount, and the node's data is consistent", async () => {

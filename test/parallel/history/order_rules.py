@@ -69,18 +69,13 @@ class History:
         for read, pieces in self.reads:
             if len(read.data) < read.length:
                 yield from self.check_not_short(read, read.offset + len(read.data))
-            # SHARE-3: without an fstat first, a read can get zeros beyond the end of a changing file that another mount has shortened.
-            is_padded = read.name == "pread" and read.number > 0 and self.follows_foreign_cut(read)
-            if data := read.data.rstrip(bytes(1)) if is_padded else read.data:
-                yield from self.check_not_long(read, read.offset + len(data))
+            if read.data:
+                yield from self.check_not_long(read, read.offset + len(read.data))
             for piece in pieces:
                 yield from self.check_piece(read, *piece)
         for append in self.unseen:
             if all(change.name == "append" or change.returned < append.began for change in self.longest_first):
                 yield f"lost append: {append}"
-
-    def follows_foreign_cut(self, read: Call) -> bool:
-        return any(cut.mount != read.mount and cut.began < read.returned and cut.stop < read.stop for cut in self.truncates[1:])
 
     def kept(self, change: Call, call: Call) -> int:
         """The offset up to which no truncate can have undone the change before the call."""

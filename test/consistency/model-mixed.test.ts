@@ -1,0 +1,107 @@
+/**
+ * Mappings, asynchronous I/O, refused writes and a second mount together: random sequences, the sequences that need a rule of
+ * src/client/fuse/size, and its races. vm/kernel-suite.ts runs the random ones on old kernels.
+ */
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { constants } from "node:fs";
+import { join } from "node:path";
+import { MIXED, MIXED_DRIVER, MIXED_QUOTA } from "../random/mixed-operations.ts";
+import { MountsModel } from "../random/mounts-model.ts";
+import { timeoutMs } from "../random/same-as-local.ts";
+import { OPERATIONS } from "../random/settings.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+
+const SIZE = { suite: "model-mixed", operations: OPERATIONS / 4, sequenceMax: 60 };
+const RACE_ROUNDS = Math.ceil(OPERATIONS / 100);
+/** Like a user's mount, this one can neither open a file by its handle nor trace an application. */
+const WITHOUT_CAPABILITIES = { host: { via: ["setpriv", "--bounding-set=-dac_read_search,-sys_ptrace"] } };
+/** The slots of MIXED.setup. */
+const [PLAIN, APPENDER, DIRECT] = [0, 1, 2];
+
+setDefaultTimeout(timeoutMs(OPERATIONS));
+
+let mounts: Record<string, TestMount>;
+beforeAll(async () => {
+  const node = await TestNode.start();
+  mounts = { root: await TestMount.mount(node), user: await TestMount.mount(node, WITHOUT_CAPABILITIES) };
+  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", MIXED_QUOTA, "--data-addr", node.addr, "--ca", `${node.dataDir}/pki`]);
+});
+afterAll(cleanUp);
+
+const pathsOf = (names: string): string[] => names.split(" ").map((name) => mounts[name].path);
+
+const [here, there] = [0, 1].map((via) => (name: string, ...args: (string | number)[]) => ({ do: name, args, via }));
+const store = here("store", PLAIN, 0, 20, 3);
+const foreignAppend = [there("write", APPENDER, "sync", 0, 2_000, 2), there("fsync", APPENDER)];
+const foreignTruncate = there("truncate", PLAIN, 0);
+const reopen = (flags: number) => here("open", DIRECT, "f", flags);
+/** Each makes the kernel take a larger size. */
+const GROWING_CALLS = [
+  here("chmod", PLAIN, 0o600),
+  here("utime", PLAIN, 1),
+  ...[1_000, 2_100, 9_000].map((size) => here("truncate", PLAIN, size)),
+  here("fallocate", PLAIN, 0, 0, 9_000),
+  ...[PLAIN, APPENDER, DIRECT].map((slot) => here("write", slot, "sync", 5_000, 20, 4)),
+  here("stat", PLAIN),
+];
+const REFUSED_WRITES = [PLAIN, APPENDER, DIRECT].flatMap((slot) =>
+  ["sync", "uring"].map((engine) => here("write_over_quota", slot, engine, 0)),
+);
+
+test.each([
+  [
+    "[ATTR-3] a hole that a mapping has filled is not skipped",
+    [here("cp", PLAIN), here("seek_data", PLAIN, 0), here("stat", PLAIN)].map((look) => [
+      here("truncate", PLAIN, 0),
+      here("truncate", PLAIN, 70_000),
+      store,
+      look,
+    ]),
+  ],
+  ["[SHARE-3] a refused write does not cut off another mount's append", REFUSED_WRITES.map((write) => [...foreignAppend, write])],
+  ["[SHARE-3] a refused write does not undo another mount's truncate", REFUSED_WRITES.map((write) => [foreignTruncate, write])],
+  ["[DIFF-1] a refused write does not undo a store into its page", [[store, REFUSED_WRITES[0], here("read", PLAIN, "sync", 0, 200)]]],
+  ["[SHARE-3] a dirty last page keeps another mount's append", GROWING_CALLS.map((call) => [...foreignAppend, store, call])],
+  [
+    "[SHARE-3] a last page that was written back keeps another mount's append",
+    GROWING_CALLS.map((call) => [...foreignAppend, store, here("fsync", PLAIN), store, call, here("read", PLAIN, "sync", 0, 200)]),
+  ],
+  ["[DIFF-1] a dirty page does not undo another mount's truncate", [[store, foreignTruncate]]],
+  [
+    "[SHARE-3] a dirty page does not hide another mount's write",
+    [[store, there("write", PLAIN, "sync", 50, 20, 5), here("read", PLAIN, "sync", 0, 200)]],
+  ],
+  [
+    "[SHARE-3] an asynchronous O_DIRECT read finds another mount's append",
+    [constants.O_RDONLY, constants.O_RDWR].flatMap((access) =>
+      ["aio", "uring"].map((engine) => [reopen(access | constants.O_DIRECT), ...foreignAppend, here("read", DIRECT, engine, 1_000, 200)]),
+    ),
+  ],
+  ["[ATTR-1] munmap does not undo a utime", [[store, here("utime", PLAIN, 1), here("unmap", PLAIN), here("stat", PLAIN)]]],
+])("%s", async (_, sequences) => {
+  for (const names of ["root user", "user root"]) {
+    const model = new MountsModel(pathsOf(names), MIXED_DRIVER);
+    for (const sequence of sequences) await model.check([...MIXED.setup, ...sequence]);
+    await model.end();
+  }
+});
+
+test.each([
+  ["rotated-log", "root root root root"],
+  ["rotated-log", "root root user user"],
+  ["rotated-log", "user root user user"],
+  ["locked-queue", "user root user user"],
+])("[LOCAL-1, SHARE-3] a truncate leaves no zeros: %s, with processes on the mounts: %s", async (race, names) => {
+  const paths = pathsOf(names).map((path) => join(path, `${race} ${names}`));
+  await runOk("python3", [join(import.meta.dir, "size_races.py"), race, String(RACE_ROUNDS), ...paths]);
+});
+
+// The single mount comes last, because it keeps all of the quota for some seconds.
+test.each(["root user", "root"])(
+  "[LOCAL-1, SHARE-3, DIFF-1] random sequences behave as on a local disk, on the mounts: %s",
+  async (names) => {
+    const model = new MountsModel(pathsOf(names), MIXED_DRIVER);
+    await model.checkRandom({ ...SIZE, ...MIXED });
+    expect(await model.driver.call("refusals", [])).toBeGreaterThan(0);
+  },
+);
