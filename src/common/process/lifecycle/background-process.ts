@@ -93,6 +93,7 @@ export interface BackgroundStart<C> {
  * @throws CommandError with the child's message and exit status
  */
 export async function startBackground<C, R>(start: BackgroundStart<C>, stop: AbortSignal): Promise<R> {
+  if (stop.aborted) throw new CommandError(ExitStatus.failure, start.interrupted);
   const { logFile, name, passed = null } = start;
   const { command, argv0, env, errorFile } = start.launch ?? defaultLaunch(logFile);
   const log = errorFile === null || errorFile === STANDARD_ERROR ? null : openLog(errorFile);
