@@ -4,6 +4,7 @@ import { afterAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { issueForTenant } from "#common/pki/cluster.ts";
+import { parseCutoff } from "#common/pki/cutoff.ts";
 import { GrantRecords } from "#common/pki/grant-records.ts";
 import { readRevoked } from "#common/pki/revoked.ts";
 import { newDirectory, Site } from "../recovery/site.ts";
@@ -34,7 +35,7 @@ async function timed<T>(step: string, work: () => Promise<T>): Promise<T> {
 /** The numbers of records and of revocations. */
 function countsIn(dataDir: string): number[] {
   using records = new GrantRecords(join(dataDir, "pki"));
-  return [records.names().size, readRevoked(records.pki).size];
+  return [records.names().size, [...readRevoked(records.pki).values()].filter((line) => parseCutoff(line) === null).length];
 }
 
 test(
