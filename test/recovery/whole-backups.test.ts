@@ -6,7 +6,7 @@ import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support
 import { cleanEnvironment } from "../support/run.ts";
 import { type BucketRequest, chunkOfKey, isDeletion, s3Error } from "../support/stores/memory-bucket.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
-import { chunkFiles, copyOf, inMount, newDirectory, refused, serveOnce, writeFiles } from "./site.ts";
+import { chunkFiles, copyOf, giveToNodeUser, inMount, newDirectory, refused, rootsFiles, serveOnce, writeFiles } from "./site.ts";
 
 afterAll(cleanUp);
 
@@ -196,4 +196,16 @@ test("[BACKUP-15] a restore that cannot protect its backup says so, and continue
   expect(await restore()).toMatchObject(refused("choose another with --backup NAME"));
   expect(await restore("--backup", name)).toMatchObject({ status: 0 });
   expect(await runOk(KISEKI, ["serve", "--verify", "--data-dir", dataDir], { env })).toContain(" 0 damages");
+});
+
+test("root's killed backup of a stopped node leaves a snapshot that the node's user can delete", async () => {
+  using s3 = new Bucket();
+  const dataDir = copyOf(monday);
+  await giveToNodeUser(dataDir);
+  const stalled = s3.stall(putsChunk);
+  const child = Bun.spawn([KISEKI, ...s3.backupArgs(dataDir)], { env: cleanEnvironment(env) });
+  await stalled;
+  child.kill("SIGKILL");
+  await child.exited;
+  expect(await rootsFiles(join(dataDir, "snapshot"), join(dataDir, "tenants"))).toBe("");
 });

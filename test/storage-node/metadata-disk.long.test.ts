@@ -81,7 +81,8 @@ test("[SPACE-9] with a WAL that release 0.5.0 could not checkpoint, a node serve
   expect(await countIntact(join(mount.path, "kept"))).toBe(30);
   await runOk("mount", ["-o", "remount,size=128M", disk]);
   await until(async () => (await run("rm", ["-r", join(mount.path, "set")])).status === 0, "deletions to work");
-  await until(() => freeMib(disk) > 100, "the space to return");
   await mount.unmount();
+  await node.restart("SIGTERM", ["--rewrite-metadata"]);
+  await until(() => freeMib(disk) > 100, "the space to return");
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });

@@ -144,7 +144,7 @@ function inObjectStore({ chunks }: ClusterFile): string | undefined {
 /** Returns when the node has stopped. @throws CommandError */
 export async function serve(options: ServeOptions): Promise<void> {
   const dataDir = resolve(options.dataDir);
-  if (options.verify !== true) becomeNodeUser(dataDir);
+  becomeNodeUser(dataDir);
   const { host, port } = parseListen(options.listen);
   const gcGraceMs = parseSeconds(options.gcGrace);
   const scrubBytesPerSecond = options.scrubRate === undefined ? undefined : parseSize(options.scrubRate);

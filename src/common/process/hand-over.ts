@@ -58,7 +58,12 @@ export function createFor(directory: string, owner: Owner | null): void {
   for (let created = directory; created.length >= first.length; created = dirname(created)) syncPath(dirname(created));
 }
 
-/** When disposed, gives root's files in a data directory to its owner. Dispose of it after the directory's databases are closed. */
-export function keepingOwner(dataDir: string, scope: Scope = "metadata"): Disposable {
-  return { [Symbol.dispose]: () => handOver(`${dataDir}/.`, otherOwnerOf(dataDir), scope) };
+/** Gives root's files in a data directory to its owner. Call it before a long step too, because a command may be killed there. */
+export function restoreOwner(dataDir: string, scope: Scope = "metadata"): void {
+  handOver(`${dataDir}/.`, otherOwnerOf(dataDir), scope);
+}
+
+/** Calls restoreOwner when disposed. Dispose of it after the directory's databases are closed. */
+export function keepingOwner(dataDir: string, scope?: Scope): Disposable {
+  return { [Symbol.dispose]: () => restoreOwner(dataDir, scope) };
 }

@@ -2,7 +2,7 @@
 
 import { existsSync, rmSync } from "node:fs";
 import { readCluster } from "#common/pki/cluster.ts";
-import { keepingOwner } from "#common/process/hand-over.ts";
+import { keepingOwner, restoreOwner } from "#common/process/hand-over.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
 import { recoverOwnNames } from "#node/chunks/fence/recover-names.ts";
@@ -68,6 +68,7 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
       if (request.takeStore) await claim.take();
     }
     const tenants = await openTenants(directory, engine, database, { chunks, ledgers });
+    restoreOwner(directory.path);
     const collector = new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT);
     if (chunks.records !== undefined) {
       const objects = new MetadataObjects(chunks.records, readCluster(directory.pki).ca.key);

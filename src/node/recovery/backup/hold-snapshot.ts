@@ -1,7 +1,7 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
 
 import { existsSync } from "node:fs";
-import { keepingOwner } from "#common/process/hand-over.ts";
+import { keepingOwner, restoreOwner } from "#common/process/hand-over.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
@@ -92,6 +92,8 @@ async function ofStoppedNode(directory: DataDirectory): Promise<HeldSnapshot> {
     using ledgers = new OwnLedger(directory.chunkNames, database);
     await openTenants(directory, engine, database, { chunks, ledgers });
     const { files, thaw } = await takeSnapshot({ directory, engine, database });
+    // The node must be able to delete the snapshot of a killed backup.
+    restoreOwner(directory.path);
     return { files, copied: async () => thaw(), lost: new AbortController().signal, [Symbol.asyncDispose]: end };
   } catch (error) {
     await end();
