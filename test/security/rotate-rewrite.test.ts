@@ -312,7 +312,8 @@ test("[CRED-7] a namespace without space for its re-encrypted data is skipped an
   const limit = async (name: string, ...more: string[]) =>
     JSON.parse(await runOk(KISEKI, ["tenant", "limit", "t", "--namespace", name, ...more, ...operator])).used.bytes;
   const limited = names.slice(0, 2);
-  const used = await Promise.all(limited.map((name) => limit(name, "--bytes", "11M")));
+  // Without a snapshot, the space for one chunk would do.
+  const used = await Promise.all(limited.map((name) => limit(name, "--bytes", name.includes("snap") ? "11M" : "9M")));
   const { status, stdout, stderr } = await run(KISEKI, await rotateArgs(node, "--rewrite"));
   expect({ status, stdout }).toEqual({ status: 1, stdout: expect.stringMatching(/; 2 namespaces skipped\n$/) });
   expect(stderr.match(/(?<=^kiseki: namespace )\S+(?= was skipped: .* quota)/gm)).toEqual(limited);

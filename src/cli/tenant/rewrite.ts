@@ -73,7 +73,7 @@ function tell(
   for (const namespace of overQuota) {
     const remedy = "raise the limit, or delete snapshots or files, and run the same command again";
     process.stderr.write(
-      `kiseki: namespace ${namespace} was skipped: the re-encrypted data exceeds its quota or the tenant's; ${remedy}\n`,
+      `kiseki: namespace ${namespace} was skipped: the re-encrypted data exceeds its quota, the tenant's or the free space; ${remedy}\n`,
     );
   }
   for (const { namespace, inode, reason } of skipped.slice(0, NAMED_MAX)) {

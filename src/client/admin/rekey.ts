@@ -8,8 +8,9 @@ import { fitsQuota } from "#client/fs/rewrite/rewrite-space.ts";
 import type { RewriteTally, SkipReason } from "#client/fs/rewrite/rewrite-tools.ts";
 import { GuardedCalls, guardedTransfer } from "#client/fs/shard/guarded-calls.ts";
 import { ShardClient } from "#client/fs/shard/shard-client.ts";
+import { SpareLoans } from "#client/fs/space/spare-loans.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import { CHUNK_RELEASE_MAX, MIB } from "#common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { excludesSnapshots } from "./namespace-limits.ts";
 
 /** Buffers for a few chunks. Nothing is cached. */
@@ -74,6 +75,7 @@ class TenantRewrite {
   readonly #client: Client;
   readonly #calls: GuardedCalls;
   readonly #pace: Pace;
+  readonly #loans: SpareLoans;
   readonly #mover: ChunkMover;
   readonly #tally: RewriteTally = { records: 0, chunks: 0, bytes: 0 };
   #at = { pass: 0, inodes: 0, inodesTotal: 0, isWaiting: false };
@@ -86,6 +88,7 @@ class TenantRewrite {
     this.#job = job;
     this.#client = client;
     this.#calls = new GuardedCalls(client.calls, client.lifecycle);
+    this.#loans = new SpareLoans(this.#calls);
     this.#pace = new Pace(job.bytesPerSecond);
     const { transfer } = client;
     const chunks = guardedTransfer(client.lifecycle, {
@@ -162,7 +165,7 @@ class TenantRewrite {
     }
     const skipped = new Map<number, SkipReason>();
     const own = { calls: this.#calls, pace: this.#pace, mover: this.#mover, tally: this.#tally, stop: this.#job.stop };
-    const tools = { ...own, keys, shard, skipped };
+    const tools = { ...own, loans: this.#loans, keys, shard, skipped };
     try {
       if (!(await fitsQuota(tools, await this.#freeUnderSnapshots(namespace)))) this.#overQuota.add(namespace);
       else
@@ -173,22 +176,16 @@ class TenantRewrite {
     } catch (error) {
       if (!(error instanceof NodeError && error.code === "over_quota")) throw error;
       this.#overQuota.add(namespace);
-      // The chunks that were uploaded for the refused deltas would take the space that other namespaces need.
-      const ids = await this.#mover.movedIds();
-      this.#mover.forget();
-      for (let at = 0; at < ids.length; at += CHUNK_RELEASE_MAX)
-        await this.#calls.call("chunkRelease", { ids: ids.slice(at, at + CHUNK_RELEASE_MAX) });
     }
     return skipped;
   }
 
-  /** The bytes below the limit of a namespace that has snapshots. Infinity without a limit, or if no snapshot counts towards it. */
+  /** The free space of a namespace whose snapshots keep its old data. Infinity if it has none, or if they do not count towards its quota. */
   async #freeUnderSnapshots(ns: string): Promise<number> {
     if ((await listSnapshots(this.#client.node, ns)).length === 0) return Number.POSITIVE_INFINITY;
     const { response } = await this.#calls.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined });
     if (excludesSnapshots(this.#client.node, ns, response)) return Number.POSITIVE_INFINITY;
-    const { limits, used } = response;
-    return (limits.bytes ?? Number.POSITIVE_INFINITY) - (used.bytes ?? 0);
+    return (await this.#calls.call("statfs", { ns })).response.freeBytes;
   }
 }
 

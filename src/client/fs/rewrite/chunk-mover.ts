@@ -46,11 +46,6 @@ export class ChunkMover {
     }
   }
 
-  /** The new ids of the cached chunks. */
-  async movedIds(): Promise<Uint8Array[]> {
-    return (await Promise.allSettled(this.#moved.values())).flatMap((moved) => (moved.status === "fulfilled" ? [moved.value.ref.id] : []));
-  }
-
   /** Clears the cache, because the node may have deleted uploaded chunks. */
   forget(): void {
     this.#moved.clear();

@@ -4,17 +4,17 @@
 const WAIT_MIN_MS = 10;
 
 export class Pace {
-  readonly #bytesPerMs: number;
+  readonly bytesPerSecond: number;
   #freeAtMs = 0;
 
   constructor(bytesPerSecond: number) {
-    this.#bytesPerMs = bytesPerSecond / 1_000;
+    this.bytesPerSecond = bytesPerSecond;
   }
 
   /** Resolves when this many more bytes may be moved. */
   async spend(bytes: number): Promise<void> {
     const nowMs = performance.now();
-    this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + bytes / this.#bytesPerMs;
+    this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + (1_000 * bytes) / this.bytesPerSecond;
     const waitMs = this.#freeAtMs - nowMs;
     if (waitMs >= WAIT_MIN_MS) await Bun.sleep(waitMs);
   }

@@ -2,7 +2,7 @@
  * Re-encrypts one inode: attributes, regions with their chunks, and extended attributes.
  *
  * Mounts check only the version of the attributes when they change an inode, so every delta includes them, and the loser of a race retries
- * on the newer state. A region with new chunks gets a new generation, so that mounts invalidate its extents. A region with the same chunks
+ * on the newer state. A file with new chunks gets a new generation, so that mounts invalidate its extents. A file with the same chunks
  * keeps its generation, and stays cached.
  */
 
@@ -19,17 +19,16 @@ import {
   decodeInode,
   encodeInode,
   type InodeAttributes,
-  nextGeneration,
   RecordFormatError,
   regionFits,
-  withGenerations,
+  relocatedGeneration,
 } from "../records/inode-record.ts";
 import type { PlainPut } from "../shard/change.ts";
+import { RewriteStep } from "./rewrite-step.ts";
 import { afterKey, commitMoved, isOldRecord, type KeyedRecord, pages, type RewriteTools } from "./rewrite-tools.ts";
 
-/** A delta ends after this many records or bytes of chunks, so that an interrupted rewrite keeps its progress. */
+/** A delta ends after this many records, or after a region with new chunks, so that an interrupted rewrite keeps its progress. */
 const RECORDS_PER_DELTA = 256;
-const CHUNK_BYTES_PER_DELTA = 64 * 1024 * 1024;
 /** Consecutive conflicts before the inode is skipped. The waits between them total about 3 s. */
 const CONFLICTS_MAX = 16;
 const CONFLICT_WAIT_MS = 25;
@@ -43,12 +42,10 @@ interface OpenedAttributes {
 interface Batch {
   readonly checks: Check[];
   readonly puts: PlainPut[];
-  /** Regions whose chunks were re-encrypted. */
-  readonly regions: Set<number>;
-  /** The generation of those regions. */
-  readonly generation: number;
+  readonly step: RewriteStep;
+  /** The keys of the chunks that were re-encrypted. */
+  replaced: string[];
   bytes: number;
-  chunkBytes: number;
   /** The key at which the next batch starts; null after the last. */
   next: Uint8Array | null;
 }
@@ -92,17 +89,20 @@ export function isCorruption(error: unknown): boolean {
 export async function rewriteInode(tools: RewriteTools, number: number): Promise<void> {
   const { skipped, stop } = tools;
   const prefix = inodePrefix(number);
+  using step = new RewriteStep(tools);
   let conflicts = 0;
   let suspectVersion: number | null = null;
   for (let from: Uint8Array | null = prefix; from !== null && !stop.aborted; ) {
     try {
       const opened = await openAttributes(tools, number);
       if (opened === null) return;
-      const batch = await collect(tools, number, opened, from, suspectVersion);
+      const batch = await collect(tools, step, number, opened, from, suspectVersion);
       if (batch.puts.length > 0 && !(await commit(tools, number, opened, batch))) throw new Changed();
+      step.end(batch.replaced);
       from = batch.next;
       conflicts = 0;
     } catch (error) {
+      if (stop.aborted && error === stop.reason) return;
       if (isCorruption(error)) {
         skipped.set(number, "damaged");
         return;
@@ -131,23 +131,22 @@ async function openAttributes({ calls, keys }: RewriteTools, number: number): Pr
 /** Collects the next delta, from the key `from` on. `suspectVersion`: the attributes' version at the last mismatch. @throws Changed */
 async function collect(
   tools: RewriteTools,
+  step: RewriteStep,
   number: number,
   { record, attributes }: OpenedAttributes,
   from: Uint8Array,
   suspectVersion: number | null,
 ): Promise<Batch> {
   const { keys, skipped } = tools;
-  const generation = nextGeneration(attributes.generation);
-  const batch: Batch = { checks: [], puts: [], regions: new Set(), generation, bytes: 0, chunkBytes: 0, next: null };
+  const batch: Batch = { checks: [], puts: [], step, replaced: [], bytes: 0, next: null };
   const attributesAreOld = isOldRecord(keys, record);
   for await (const page of pages(tools, from, prefixEnd(inodePrefix(number)) as Uint8Array)) {
     for (const item of page) {
-      if (batch.puts.length >= RECORDS_PER_DELTA || batch.bytes >= COMMIT_TARGET_BYTES || batch.chunkBytes >= CHUNK_BYTES_PER_DELTA)
-        return batch;
+      if (batch.puts.length >= RECORDS_PER_DELTA || batch.bytes >= COMMIT_TARGET_BYTES || batch.replaced.length > 0) return batch;
       batch.next = afterKey(item.key);
       if (isAttrKey(item.key)) continue;
       try {
-        await collectOne(tools, attributes, item, batch);
+        if (!(await collectOne(tools, attributes, item, batch))) return { ...batch, next: item.key };
       } catch (error) {
         if (error instanceof Unfit && record.version !== suspectVersion) throw new Mismatch(record.version);
         if (!(error instanceof Unfit || isCorruption(error))) throw error;
@@ -160,8 +159,11 @@ async function collect(
   return batch;
 }
 
-/** Adds a region or an extended attribute to the batch. @throws Unfit, IntegrityError, RecordFormatError, NodeError, TransportError */
-async function collectOne(tools: RewriteTools, attributes: InodeAttributes, { key, record }: KeyedRecord, batch: Batch): Promise<void> {
+/**
+ * Adds a region or an extended attribute to the batch. Returns false if the region has chunks left for the next batch.
+ * @throws Unfit, IntegrityError, RecordFormatError, NodeError, TransportError
+ */
+async function collectOne(tools: RewriteTools, attributes: InodeAttributes, { key, record }: KeyedRecord, batch: Batch): Promise<boolean> {
   const { keys } = tools;
   const { fileId } = attributes;
   const plaintext = openRecord(keys, key, record.link, fileId, record.value);
@@ -172,46 +174,35 @@ async function collectOne(tools: RewriteTools, attributes: InodeAttributes, { ke
   };
   if (!isRegionKey(key)) {
     if (isOldRecord(keys, record)) add({ chunks: [], plaintext });
-    return;
+    return true;
   }
   const region = regionOfKey(key);
   const stored = decodeRegion(plaintext, keys.namespace);
   // New attributes must never authenticate a rolled-back region record.
   if (!regionFits(attributes, region, stored.generation)) throw new Unfit();
-  const { map, chunkBytes } = await moveChunks(tools, stored.map);
-  if (chunkBytes > 0) {
-    add(encodeRegion(map, batch.generation));
-    batch.regions.add(region);
-    batch.chunkBytes += chunkBytes;
-  } else if (isOldRecord(keys, record)) {
-    add({ plaintext, chunks: encodeRegion(map, stored.generation).chunks });
+  const old = new Map<string, ChunkSource>();
+  for (const { source } of stored.map.extents)
+    if (source.kind === "chunk" && source.ref.epoch < keys.sealing.epoch) old.set(source.key, source);
+  if (old.size === 0) {
+    if (isOldRecord(keys, record)) add({ plaintext, chunks: encodeRegion(stored.map, stored.generation).chunks });
+    return true;
   }
+  const copies = await copyChunks(batch.step, [...old.values()]);
+  add(encodeRegion(withCopies(stored.map, copies), stored.generation));
+  batch.replaced = [...copies.keys()];
+  return copies.size === old.size;
 }
 
-/** Returns the map with chunks of earlier epochs replaced, and their total size. */
-async function moveChunks({ keys, mover }: RewriteTools, map: StoredMap): Promise<{ map: StoredMap; chunkBytes: number }> {
-  const moved = new Map<string, ChunkSource>();
+function withCopies(map: StoredMap, copies: ReadonlyMap<string, ChunkSource>): StoredMap {
   const after: StoredMap = new ExtentMap();
-  let chunkBytes = 0;
-  for (const { start, end, source, offset } of map.extents) {
-    if (source.kind === "inline" || source.ref.epoch >= keys.sealing.epoch) {
-      after.set(start, end, source, offset);
-      continue;
-    }
-    let target = moved.get(source.key);
-    if (target === undefined) {
-      target = await moveOne(mover, source);
-      moved.set(source.key, target);
-      chunkBytes += source.ref.bytes;
-    }
-    after.set(start, end, target, offset);
-  }
-  return { map: after, chunkBytes };
+  for (const { start, end, source, offset } of map.extents)
+    after.set(start, end, source.kind === "chunk" ? (copies.get(source.key) ?? source) : source, offset);
+  return after;
 }
 
-async function moveOne(mover: RewriteTools["mover"], source: ChunkSource): Promise<ChunkSource> {
+async function copyChunks(step: RewriteStep, sources: readonly ChunkSource[]): Promise<Map<string, ChunkSource>> {
   try {
-    return await mover.move(source);
+    return await step.copy(sources);
   } catch (error) {
     // The file has changed meanwhile, and the old chunk was garbage-collected.
     if (error instanceof NodeError && error.code === "not_found") throw new Unfit();
@@ -221,15 +212,13 @@ async function moveOne(mover: RewriteTools["mover"], source: ChunkSource): Promi
 
 /** Returns false on a conflict. */
 async function commit(tools: RewriteTools, number: number, { record, attributes }: OpenedAttributes, batch: Batch): Promise<boolean> {
-  const after = { ...attributes };
-  if (batch.regions.size > 0) {
-    after.generation = batch.generation;
-    after.regionGenerations = withGenerations(attributes.regionGenerations, batch.regions, after.generation);
-  }
+  const isRelocation = batch.replaced.length > 0;
+  const after = isRelocation ? { ...attributes, generation: relocatedGeneration(attributes.generation) } : attributes;
   const puts = batch.puts.filter(({ key }) => !isAttrKey(key));
   const result = await commitMoved(tools, {
     checks: [{ kind: "version", key: inodeKey(number), version: record.version }, ...batch.checks],
     puts: [...puts, attributesPut(number, after)],
+    isRelocation,
   });
   if (result === null) tools.mover.forget();
   return result?.ok === true;

@@ -7,6 +7,7 @@ import { FsError } from "../posix/errno.ts";
 import type { Change, ChangeResult } from "../shard/change.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import type { ShardClient } from "../shard/shard-client.ts";
+import type { SpareLoans } from "../space/spare-loans.ts";
 import type { ChunkMover } from "./chunk-mover.ts";
 import type { Pace } from "./pace.ts";
 
@@ -19,7 +20,7 @@ const RECORD_COST_BYTES = 4_096;
 export type SkipReason = "damaged" | "busy";
 
 /** Re-encrypted records, with checks that the originals are unchanged. */
-type MovedRecords = Required<Pick<Change, "checks" | "puts">>;
+type MovedRecords = Required<Pick<Change, "checks" | "puts">> & Pick<Change, "isRelocation">;
 
 /** The totals rewritten so far. */
 export interface RewriteTally {
@@ -34,6 +35,7 @@ export interface RewriteTools {
   readonly keys: NamespaceKeys;
   readonly shard: ShardClient;
   readonly mover: ChunkMover;
+  readonly loans: SpareLoans;
   readonly pace: Pace;
   readonly tally: Pick<RewriteTally, "records">;
   /** The inodes that this pass could not rewrite. An entry counts for its directory. */
