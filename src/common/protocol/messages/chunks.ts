@@ -105,11 +105,11 @@ export const CHUNK_OPS = {
   /**
    * How many of the namespace's records reference each chunk, including the replaced ones that snapshots keep. The newest snapshot also
    * sees the live records with a version up to `snapshotSeq`, which is 0 without one. If other namespaces use one of these chunks too,
-   * its count is higher by one.
+   * its count is higher by one. `isPrivate` needs the feature "relocations", and saves that search: all are under the namespace's own keys.
    */
   chunkReferences: operation(
     151,
-    { ns: namespace, ids: list(chunkId, CHUNK_REFERENCES_MAX) },
+    { ns: namespace, ids: list(chunkId, CHUNK_REFERENCES_MAX), isPrivate: optional(flag) },
     { counts: list(count, CHUNK_REFERENCES_MAX), snapshotSeq: count },
   ),
   /** The node's fabrics, best first, and its cluster's nodes (empty outside a cluster). Valid for `ttlMs`. */

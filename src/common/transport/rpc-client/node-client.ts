@@ -514,11 +514,15 @@ export class NodeClient {
   }
 }
 
-/** A read or a commit that meets an older node goes without its hint. */
+/** A request that meets an older node goes without its hint. */
 function partsFor({ op, id, request, parts }: Pending, { features }: Terms): Uint8Array[] {
   if ((op === "chunkGet" || op === "rdmaGet") && !features.includes("stream-hints")) {
     const { isStream: _, ...read } = request as RequestOf<typeof op>;
     return encodeRequestFrame(op, id, read);
+  }
+  if (op === "chunkReferences" && !features.includes("relocations")) {
+    const { isPrivate: _, ...counted } = request as RequestOf<typeof op>;
+    return encodeRequestFrame(op, id, counted);
   }
   const commit = op === "commit" ? (request as RequestOf<"commit">) : null;
   if (commit?.delta.isRelocation !== undefined && !features.includes("relocations")) {

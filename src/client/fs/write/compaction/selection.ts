@@ -5,6 +5,7 @@
 import { batchesOf } from "#common/async/batches.ts";
 import { UnsupportedError } from "#common/protocol/errors.ts";
 import { CHUNK_REFERENCES_MAX, KIB } from "#common/protocol/limits.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
 import { type NodeCalls, toFsError } from "../../shard/node-calls.ts";
 import { CHUNK_COST_MIN_BYTES, type ChunkUse, chunkCost, type Survey } from "./survey.ts";
 
@@ -61,7 +62,9 @@ export async function sharedChunks(calls: Pick<NodeCalls, "call">, ns: string, c
   const shared = new Set<ChunkUse>();
   try {
     for (const batch of batchesOf(chunks, CHUNK_REFERENCES_MAX)) {
-      const { counts, snapshotSeq } = (await calls.call("chunkReferences", { ns, ids: batch.map(({ source }) => source.ref.id) })).response;
+      const ids = batch.map(({ source }) => source.ref.id);
+      const isPrivate = batch.every(({ source }) => isNamespaceEpoch(source.ref.epoch));
+      const { counts, snapshotSeq } = (await calls.call("chunkReferences", { ns, ids, isPrivate })).response;
       for (const [i, use] of batch.entries()) if (use.version <= snapshotSeq || (counts[i] ?? 0) > use.regions.length) shared.add(use);
     }
   } catch (error) {

@@ -41,12 +41,12 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       if (corruption !== null) throw new NodeError("damaged", corruption);
       return DONE;
     },
-    chunkReferences: async ({ ns, ids }) => {
+    chunkReferences: async ({ ns, ids, isPrivate }) => {
       connection.isCompacting = true;
       const { shard } = connection.tenant.namespace(ns);
       // A grant must learn nothing about chunks that its namespace does not use.
       const rows = (await shard.chunkRows(ids)).filter(({ isReferenced }) => isReferenced);
-      const used = rows.map(({ id }) => id);
+      const used = isPrivate === true ? [] : rows.map(({ id }) => id);
       const { referenced: elsewhere } = await connection.tenant.references(used, 0, shard);
       const counts = new Map(rows.map(({ id, references }) => [id.toHex(), references + (elsewhere.has(chunkName(id)) ? 1 : 0)]));
       const snapshotSeq = (await shard.snapshots()).at(-1)?.seq ?? 0;
