@@ -55,3 +55,8 @@ test("only unexpected errors show a stack", () => {
   });
   expect(failureOf("text").message).toBe("internal error: text");
 });
+
+test("a file that is too large names the file size limit", () => {
+  const error = Object.assign(new Error("EFBIG: file too large, ftruncate"), { code: "EFBIG" });
+  expect(failureOf(error).message).toStartWith("file too large, ftruncate; raise the file size limit (ulimit -f)");
+});

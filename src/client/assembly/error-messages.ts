@@ -92,7 +92,8 @@ function isSystemError(error: Error): error is NodeJS.ErrnoException {
 /** Bun's message is "ENOENT: no such file or directory, open '/x'". */
 function systemFailure(error: NodeJS.ErrnoException): Failure {
   const message = error.message.replace(/^E[A-Z0-9]+: /, "");
-  return { exitStatus: ExitStatus.failure, message: message.replace(/^([^,']+), \w+ '([^']+)'$/, "$2: $1") };
+  const remedy = error.code === "EFBIG" ? "; raise the file size limit (ulimit -f) of the mount or command that writes it" : "";
+  return { exitStatus: ExitStatus.failure, message: message.replace(/^([^,']+), \w+ '([^']+)'$/, "$2: $1") + remedy };
 }
 
 /** Describes any error for the user. An empty message means that it was already reported. */
