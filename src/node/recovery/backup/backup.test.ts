@@ -1,4 +1,5 @@
 /** Backup and restore must not harm the machine that they run on. */
+
 import { afterEach, expect, test } from "bun:test";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -6,6 +7,7 @@ import { join } from "node:path";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { DirectoryStore } from "./directory-store.ts";
+import { holdSnapshot } from "./hold-snapshot.ts";
 import { restoreBackup } from "./restore.ts";
 
 const directories: string[] = [];
@@ -27,6 +29,18 @@ test("a killed backup's leftovers, including wrapped keys, are deleted at start 
   const client = await node.client("t");
   await client.call("keyShred", {});
   expect(existsSync(backupWork)).toBeFalse();
+  await node.stop();
+});
+
+test("[BACKUP-1] a backup that takes its snapshot again waits until the node has released the first", async () => {
+  const node = await TestNode.start();
+  const directory = new DataDirectory(node.dataDir);
+  const first = await holdSnapshot(directory);
+  const retry = holdSnapshot(directory, true);
+  await expect(holdSnapshot(directory)).rejects.toThrow("another backup");
+  await first[Symbol.asyncDispose]();
+  await using second = await retry;
+  expect(await second.copied()).toBeTrue();
   await node.stop();
 });
 

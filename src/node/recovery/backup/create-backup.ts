@@ -101,7 +101,7 @@ export async function createBackup(job: BackupJob): Promise<BackupReport> {
 /** Holds a snapshot, and copies its files into the work directory. */
 async function copySnapshot(directory: DataDirectory, workDirectory: string, stop: AbortSignal): Promise<HeldSnapshot> {
   for (let tries = 1; ; tries++) {
-    const held = await holdSnapshot(directory);
+    const held = await holdSnapshot(directory, tries > 1);
     try {
       removeCopy(workDirectory);
       mkdirSync(workDirectory, { recursive: true, mode: 0o700 });

@@ -1,6 +1,7 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
 
 import { existsSync } from "node:fs";
+import { pollUntil } from "#common/async/poll.ts";
 import { keepingOwner, restoreOwner } from "#common/process/hand-over.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
@@ -14,6 +15,11 @@ import { backupEventSchema, copiedSchema } from "#node/maintenance/control-socke
 import { type FrozenShards, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
 
+/** The control socket's status while another backup runs. */
+const BUSY = 409;
+/** The node notices the end of a snapshot only when it sees the closed connection. */
+const RELEASE_WAIT = { everyMs: 100, timeoutMs: 30_000 };
+
 export interface HeldSnapshot extends AsyncDisposable {
   readonly files: FrozenShards["files"];
   /** Call after copying the snapshot's files. False if they changed meanwhile, which invalidates the copy. */
@@ -22,10 +28,13 @@ export interface HeldSnapshot extends AsyncDisposable {
   readonly lost: AbortSignal;
 }
 
-/** @throws Error, one line, if this is not a data directory, another backup is running, or the node has failed */
-export async function holdSnapshot(directory: DataDirectory): Promise<HeldSnapshot> {
+/**
+ * `isRetry`: the caller has just released a snapshot, which must not count as another backup's.
+ * @throws Error, one line, if this is not a data directory, another backup is running, or the node has failed
+ */
+export async function holdSnapshot(directory: DataDirectory, isRetry = false): Promise<HeldSnapshot> {
   if (!existsSync(directory.database)) throw new Error(`${directory.path}: not a storage node's data directory`);
-  return (await ofRunningNode(directory)) ?? (await ofStoppedNode(directory));
+  return (await ofRunningNode(directory, isRetry)) ?? (await ofStoppedNode(directory));
 }
 
 async function post(directory: DataDirectory, path: string, signal?: AbortSignal): Promise<Response> {
@@ -33,11 +42,18 @@ async function post(directory: DataDirectory, path: string, signal?: AbortSignal
   return await withSocketPath(directory.control, (unix) => fetch(`http://kiseki${path}`, { ...init, unix }));
 }
 
-async function ofRunningNode(directory: DataDirectory): Promise<HeldSnapshot | null> {
+async function ofRunningNode(directory: DataDirectory, isRetry: boolean): Promise<HeldSnapshot | null> {
   if (!existsSync(directory.control)) return null;
   const closing = new AbortController();
   // A killed node leaves its socket behind.
-  const response = await post(directory, "/backup", closing.signal).catch(() => null);
+  const ask = (): Promise<Response | null> => post(directory, "/backup", closing.signal).catch(() => null);
+  let response = await ask();
+  if (isRetry && response?.status === BUSY) {
+    await pollUntil(async () => {
+      response = await ask();
+      return response?.status !== BUSY;
+    }, RELEASE_WAIT);
+  }
   if (response === null) return null;
   if (!response.ok || response.body === null) {
     const { error } = (await response.json()) as { error: string };
