@@ -32,6 +32,9 @@ export const PARTITIONS = integer("KISEKI_TEST_PARTITIONS", 18);
 /** The half years of the ageing test. Its credentials last for 19. */
 export const AGEING_CYCLES = integer("KISEKI_TEST_AGEING_CYCLES", 6);
 
+/** The consecutive seeds of the ageing test's concurrent jobs. */
+export const AGEING_SEEDS = integer("KISEKI_TEST_AGEING_SEEDS", process.env.KISEKI_TEST_LONG === undefined ? 1 : 12);
+
 /** How long the simulator runs, in seconds. */
 export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 160 : 3_600);
 
