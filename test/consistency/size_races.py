@@ -13,7 +13,7 @@ RACE, ROUNDS, PATHS = sys.argv[1], int(sys.argv[2]), sys.argv[3:]
 LINE = b"one line of a log\n" * 16
 PAUSE_S = 0.0005
 barrier = multiprocessing.Barrier(len(PATHS))
-rounds, size = multiprocessing.RawValue("q"), multiprocessing.RawValue("q")
+rounds, appends, size = (multiprocessing.RawValue("q") for _ in range(3))
 
 
 def is_running() -> bool:
@@ -28,13 +28,14 @@ def require_no_zeros(data: bytes) -> None:
 def rotated_log(rank: int, path: str) -> None:
     """The first process appends, the second truncates, and the others follow as tail -f does, or without its fstat."""
     file = os.open(path, os.O_WRONLY | os.O_APPEND if rank < 2 else os.O_RDONLY)
+    truncated_at = 0
     barrier.wait()
     while is_running():
         if rank == 0:
-            size.value += os.write(file, LINE)
-        elif rank == 1 and size.value > 20 * len(LINE):
+            appends.value += os.write(file, LINE) // len(LINE)
+        elif rank == 1 and appends.value > truncated_at + 20:
             [lambda: os.ftruncate(file, 0), lambda: os.truncate(path, len(LINE)), lambda: open(path, "w").close()][rounds.value % 3]()
-            size.value, rounds.value = 0, rounds.value + 1
+            truncated_at, rounds.value = appends.value, rounds.value + 1
         elif rank == 2:
             if os.fstat(file).st_size < os.lseek(file, 0, os.SEEK_CUR):
                 os.lseek(file, 0, os.SEEK_SET)

@@ -26,3 +26,16 @@ test("until the kernel has applied a truncate, it may have the old size, and may
   bounds.noteRaised(300, true);
   expect([bounds.atLeast, bounds.atMost]).toEqual([300, 300]);
 });
+
+test("a raise that is on its way outlasts a truncate, and one that has arrived does not", () => {
+  const bounds = new SizeBounds(100, false);
+  const afterTruncate = () => {
+    bounds.noteForcedReply(0);
+    bounds.confirmForced();
+    return bounds.atMost;
+  };
+  bounds.noteRaising(200);
+  expect(afterTruncate()).toBe(200);
+  bounds.noteRaised(0, true);
+  expect(afterTruncate()).toBe(0);
+});

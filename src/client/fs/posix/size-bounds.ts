@@ -19,6 +19,8 @@ export class SizeBounds {
   #atLeastForWriters: Offset;
   /** The end of the bytes that READs have put into the page cache. */
   #cachedTo: Offset = 0;
+  /** The size in a notification that is on its way. It can arrive after any later reply. */
+  #raisingTo: Offset = 0;
   /** A size that the kernel sets as soon as the calling thread runs again, and the upper bound that holds from then on. */
   #forced: { readonly size: Offset; atMost: Offset } | null = null;
 
@@ -73,8 +75,15 @@ export class SizeBounds {
     this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, end);
   }
 
+  /** Records that a notification is about to raise the size. noteRaised() ends it. */
+  noteRaising(size: Offset): void {
+    this.allowGrowthTo(size);
+    this.#raisingTo = size;
+  }
+
   /** Records that the kernel has at least this size now. `excludesWriters`: no writer can still act on an earlier size. */
   noteRaised(size: Offset, excludesWriters: boolean): void {
+    this.#raisingTo = 0;
     this.#atLeast = maxOffset(this.#atLeast, minOffset(size, this.#forced?.size ?? size));
     if (excludesWriters) this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, this.#atLeast);
   }
@@ -89,7 +98,7 @@ export class SizeBounds {
   noteForcedReply(size: Offset): void {
     this.include(size);
     this.forcedReplies++;
-    this.#forced = { size, atMost: size };
+    this.#forced = { size, atMost: maxOffset(size, this.#raisingTo) };
   }
 
   /** Records that the kernel has applied the last forced size. */

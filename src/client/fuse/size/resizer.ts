@@ -83,10 +83,11 @@ export class Resizer {
       await this.dropBeyondEnd();
       const attr = copyAttr(this.#view.shown);
       await notifier.pages.beforeSize(attr);
-      const size = minOffset(attr.size, this.#view.shown.size);
-      bounds.allowGrowthTo(size);
+      let size = minOffset(attr.size, this.#view.shown.size);
+      bounds.noteRaising(size);
       // A truncate may have overtaken this size. Later READs find that out by rule 3, but the pages of earlier ones would show zeros.
       if (this.paddedFrom < size) await this.#dropPadding();
+      size = minOffset(size, this.#view.shown.size);
       await notifier.raiseSize(this.#ino, size);
       // The file may have been truncated meanwhile.
       bounds.noteRaised(minOffset(size, this.#view.shown.size), excludesWriters);
