@@ -54,7 +54,7 @@ test("[MOVE-1, MOVE-3] a cluster moves from a directory to a bucket and on to a 
   await site.untilHealthy();
   await Promise.all([a.stop(), b.stop()]);
   await giveToNodeUser(directories.a, shared, second);
-  expect(await move("--to", shared, "--switch", "--out", third)).toMatchObject({ status: 0, stderr: "" });
+  expect(await move("--to", shared, "--switch", "--out", third, "--json")).toMatchObject({ status: 0, stderr: "" });
   expect(await rootsFiles(directories.a, shared, third)).toBe("");
 
   site.file = third;

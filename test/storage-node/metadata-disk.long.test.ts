@@ -81,8 +81,11 @@ test("[SPACE-9] with a WAL that release 0.5.0 could not checkpoint, a node serve
   expect(await countIntact(join(mount.path, "kept"))).toBe(30);
   await runOk("mount", ["-o", "remount,size=128M", disk]);
   await until(async () => (await run("rm", ["-r", join(mount.path, "set")])).status === 0, "deletions to work");
-  await mount.unmount();
+  const status = () => run(KISEKI, ["status", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
+  await until(async () => /shrink the databases by [3-6]\d/.test((await status()).stdout), "the records to be deleted");
   await node.restart("SIGTERM", ["--rewrite-metadata"]);
+  expect(await countIntact(join(mount.path, "kept"))).toBe(30);
   await until(() => freeMib(disk) > 100, "the space to return");
+  await mount.unmount();
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });
