@@ -525,7 +525,9 @@ function partsFor({ op, id, request, parts }: Pending, { features }: Terms): Uin
     return encodeRequestFrame(op, id, counted);
   }
   const commit = op === "commit" ? (request as RequestOf<"commit">) : null;
-  if (commit?.delta.isRelocation !== undefined && !features.includes("relocations")) {
+  if (commit?.delta.isRelocation !== undefined) {
+    // Also without the feature "ranges": the fields after an omitted `isWithinRanges` would not be sent.
+    if (features.includes("relocations")) return parts;
     const { isRelocation: _, isWithinRanges: __, ...delta } = commit.delta;
     return encodeRequestFrame("commit", id, { ...commit, delta });
   }

@@ -4,9 +4,8 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
-import { FEATURES } from "#common/protocol/features.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
-import { Capabilities } from "#common/protocol/negotiation.ts";
+import { CAPABILITIES } from "#common/protocol/negotiation.ts";
 import { gcDataDirectory } from "#node/maintenance/gc-offline.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
@@ -56,11 +55,9 @@ afterEach(async () => {
   rmSync(directory, { recursive: true });
 });
 
-const { relocations: _, ...OLD_FEATURES } = FEATURES;
-
 test.each([
-  ["this release", RELOCATION, {}],
-  ["an earlier release", {}, { capabilities: new Capabilities(OLD_FEATURES) }],
+  ["a client without ranges", RELOCATION, { capabilities: CAPABILITIES.without("ranges") }],
+  ["an earlier release", {}, { capabilities: CAPABILITIES.without("relocations") }],
 ])(
   "[COMPACT-5] a chunk that %s has replaced waits for the next backup, and one that a user has overwritten does not",
   async (_, ...how) => {

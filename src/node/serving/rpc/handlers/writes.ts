@@ -107,7 +107,7 @@ async function awaitingSpareSpace(connection: ConnectionState, delta: Delta, com
 /** A client before 0.7.0 does not tell, so each of its deltas counts that can come from a compaction or a key rotation. */
 function isRelocation({ features, session, isCompacting }: ConnectionState, delta: Delta): boolean {
   if (features.includes("relocations")) return delta.isRelocation === true;
-  return !delta.isBuffered && (session.about.kind === "command" || (isCompacting && delta.durable));
+  return !delta.isBuffered && (session.about.kind !== "mount" || (isCompacting && delta.durable));
 }
 
 /** A delta that adds nothing may. So may a batch, because the mount's deletions wait behind it. */
