@@ -3,7 +3,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { KeyRing } from "#client/crypto/key-ring.ts";
-import { inMount, refused, SUMS, writeFiles } from "../recovery/site.ts";
+import { Chance, SEED } from "../random/settings.ts";
+import { inMount, newDirectory, refused, SUMS, writeFiles } from "../recovery/site.ts";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -109,11 +110,12 @@ test("[KEY-2] a full disk changes nothing, an interrupted command resumes, and a
 longTest("[KEY-2] the command and its node are killed at any time, and a repeat gives a working file", async () => {
   let [old, durationMs] = [await node.credentials("v"), 0];
   const sums = await inMount(node.addr, old, `${writeFiles("file", 2)}; ${SUMS}`);
+  const chance = new Chance(SEED);
   for (let round = 0; round < 20; round++) {
     const [out, startMs] = [join(top, `v${round}.json`), performance.now()];
     const command = Bun.spawn([KISEKI, ...replaceArguments("v", old, out)], { stdio: ["ignore", "ignore", "ignore"] });
     if (round === 0) durationMs = await command.exited.then(() => performance.now() - startMs);
-    await Bun.sleep(durationMs * (0.5 + Math.random() / 2));
+    await Bun.sleep(durationMs * (0.5 + chance.below(500) / 1_000));
     command.kill("SIGKILL");
     if (round % 4 === 3) await node.restart("SIGKILL");
     await command.exited;
@@ -139,4 +141,25 @@ longTest("[KEY-3] a pool from before the replacement is not adopted, and a mount
   await using mount = await mountWith(next, "w");
   await runOk(KISEKI, ["tenant", "renew", "w", "--data-dir", node.dataDir, "--credentials", next]);
   await until(() => mount.log().includes("the credentials were renewed"), "the renewal");
+});
+
+longTest("[KEY-1] backups from before and after a replacement restore, each under the key of its time", async () => {
+  await using source = await TestNode.start();
+  const [old, next, backups] = [await source.credentials("t"), join(top, "restored.json"), join(top, "backups")];
+  const here = ["--data-dir", source.dataDir];
+  const writeAndBackUp = async (file: string, name: string) => ({
+    file,
+    sums: await inMount(source.addr, file, `${writeFiles(name, 2)}; ${SUMS}`),
+    backup: JSON.parse(await runOk(KISEKI, ["backup", ...here, "--to", backups, "--json"])).name,
+  });
+  const before = await writeAndBackUp(old, "before");
+  await runOk(KISEKI, ["tenant", "replace-key", "t", ...here, "--credentials", old, "--out", next]);
+  for (const { file, sums, backup } of [await writeAndBackUp(next, "after"), before]) {
+    const dataDir = newDirectory();
+    await runOk(KISEKI, ["restore", "--from", backups, "--backup", backup, "--data-dir", dataDir]);
+    await using restored = await TestNode.start({ dataDir });
+    await expect(connect(restored.addr, identityIn(old))).rejects.toThrow("revoked");
+    if (file === old) await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", dataDir, "--credentials", old]);
+    expect(await inMount(restored.addr, file, SUMS)).toBe(sums);
+  }
 });

@@ -85,3 +85,11 @@ test.each([
   const deletion = await run(KISEKI, ["snapshot", "delete", "held", "--namespace", "default", ...fixture.connection(addr, "acme")]);
   expect(deletion).toMatchObject({ status: 1, stderr: expect.stringContaining("snapshot held is held") });
 });
+
+test("format-7-cluster opens with the replaced key, and refuses the former CA and key", async () => {
+  const fixture = await Fixture.unpack("format-7-cluster");
+  const addr = await fixture.startCluster();
+  expect(await fixture.tree(addr, "acme")).toEqual(fixture.expectedTree("acme"));
+  await expect(connect(addr, identityIn(fixture.path("former-ca.json")))).rejects.toThrow("CA was replaced");
+  await expect(connect(addr, identityIn(fixture.path("former-key.json")))).rejects.toThrow("revoked");
+});
