@@ -36,6 +36,17 @@ def retried(call: Callable[..., T], *args: object) -> T:
             failures.append(error)
 
 
+def read_all(fd: int, size: int) -> bytes:
+    """The kernel reports the failure of a later page as a short read. The rest of the file must follow."""
+    data = retried(os.pread, fd, RECORDS * RECORD_BYTES, 0)
+    while tolerates_eio and len(data) < size:
+        failures.append(OSError(errno.EIO, "short read"))
+        rest = retried(os.pread, fd, RECORDS * RECORD_BYTES, len(data))
+        assert data and rest, f"the file ends at {len(data)} of {size} bytes"
+        data += rest
+    return data
+
+
 def work(fd: int, started: threading.Event) -> None:
     records = [b""] * RECORDS
     step = 0
@@ -43,7 +54,8 @@ def work(fd: int, started: threading.Event) -> None:
         at = step % RECORDS
         records[at] = b"%09d\n" % step * (RECORD_BYTES // 10)
         assert retried(os.pwrite, fd, records[at], at * RECORD_BYTES) == RECORD_BYTES
-        assert retried(os.pread, fd, RECORDS * RECORD_BYTES, 0) == b"".join(records)
+        expected = b"".join(records)
+        assert read_all(fd, len(expected)) == expected
         retried(os.fstatvfs, fd)
         if at == 0:
             retried(os.fsync, fd)
