@@ -9,7 +9,7 @@ import { startEtcd, testClusterFile } from "#node/cluster/testing/etcd.ts";
 import { TestNode as InProcessNode } from "#node/testing/node.ts";
 import { ETCD_3_4_23 } from "../simulator/cluster/etcd/versions.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
-import { until } from "../support/deadline.ts";
+import { DEADLINE_MS, until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
 import { Members, NODES } from "./members.ts";
 
@@ -49,7 +49,9 @@ test("[CLUSTER-12] a node starts whichever request is executed without a respons
       const node = await InProcessNode.start({ cluster: { file, node: "a", address: null } });
       hasMetOutage = untilOutage.get(endpoint) < 0;
       untilOutage.delete(endpoint);
-      expect((await (await node.client("t")).call("namespaceList", {})).response.names).toEqual(["default"]);
+      // The node must first take the tenant, and shares its thread with all starting nodes.
+      const client = await node.client("t", { connectTimeoutMs: DEADLINE_MS });
+      expect((await client.call("namespaceList", {})).response.names).toEqual(["default"]);
       await node.stop();
     }
   };
