@@ -165,7 +165,11 @@ test("only the first change after a snapshot keeps a row, and a commit may refer
   for (let i = 1; i <= 10; i++) await it.commit({ puts: [put(regionKey(7, 0), { chunks: chunks(10 * i, 1) })] });
   expect(it.shard.usage().bytes).toBe(2 * first.key.length + chunkListBytes(2) + chunkListBytes(1));
   expect(await it.verify()).toBe(3);
-  expect(await it.shard.newChunks([{ ...first, key: regionKey(8, 0) }])).toEqual({ added: first.chunks, unreferenced: [] });
+  expect(await it.shard.newChunks([{ ...first, key: regionKey(8, 0) }])).toEqual({
+    added: first.chunks,
+    unreferenced: [],
+    dropped: new Set(),
+  });
   await it.shard.close();
 });
 
