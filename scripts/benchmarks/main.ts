@@ -26,12 +26,12 @@ import { TRAINING } from "./tables/training.ts";
 import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
-/** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
+/** The tables of docs/reference/BENCHMARKS.md, which a run without words measures. */
 const PUBLISHED = [TRAINING, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
 /** The page compares only these with another binary. The others have a release as a column, or options that it lacks. */
 const COMPARED = [TRAINING, WORKLOADS, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
-/** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
+/** The figures of docs/internals/COSTS.md, from which docs/reference/SCALING.md calculates. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-bandwidth": benchBandwidth,
   "scaling-cpu": benchServerCost,
@@ -78,7 +78,7 @@ async function binaryOf(name: string): Promise<string> {
 
 async function bench(words: readonly string[], { rounds, size, peers, against, publish: mustPublish = false }: Options): Promise<void> {
   const unknown = words.find((word) => select([word]).length + scalingOf([word]).length === 0);
-  if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/reference/PERFORMANCE.md`);
+  if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/reference/BENCHMARKS.md`);
   const isFull = size === 1 && peers;
   const names = PUBLISHED.map(({ name }) => name);
   if (mustPublish && !(isFull && words.every((word) => names.includes(word))))
@@ -100,7 +100,7 @@ async function bench(words: readonly string[], { rounds, size, peers, against, p
 
 await new Command("scripts/bench")
   .description(
-    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of README.md and docs/reference/PERFORMANCE.md.",
+    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of README.md, and of PERFORMANCE.md and BENCHMARKS.md in docs/reference.",
   )
   .argument(
     "[words...]",

@@ -15,7 +15,13 @@ import { TRAINING } from "./tables/training.ts";
 import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
-const PAGE = "docs/reference/PERFORMANCE.md";
+const ALL_ROWS_PAGE = "docs/reference/BENCHMARKS.md";
+const MAIN_ROWS_PAGE = "docs/reference/PERFORMANCE.md";
+/** The rows that MAIN_ROWS_PAGE repeats, by table. Its text describes them. */
+const MAIN_ROWS: Readonly<Record<string, readonly string[]>> = {
+  [TRAINING.name]: ["staged-epoch-110k", "epoch-cold-110k", "epoch-warm-110k", "checkpoint", "weights-mmap-cold"],
+  [WORKLOADS.name]: ["seq-write", "seq-read-cold", "rand-read-4k", "small-create", "small-stat-cold", "small-read-cold", "fsync-append"],
+};
 /** The last published results of each table, for the figures that combine several tables. */
 const KEPT = join(REPO, "dist/bench-published.json");
 
@@ -44,13 +50,18 @@ export async function publish(result: Measured, { rounds, against }: Plan): Prom
   const summary = result.subjects.includes(KISEKI_DEFAULT.name) ? [summaryOf(speedsOf(result), KISEKI_DEFAULT.name)] : [];
   const origin = `Measured on ${new Date().toISOString().slice(0, 10)} in ${rounds} rounds, with kiseki ${await versionOf(KISEKI)}.`;
   const compared = Object.values(tables).filter((table) => table.other === other);
-  rewrite(PAGE, {
-    run: `It ran on ${await describeMachine()}.`,
+  const run = `It ran on ${await describeMachine()}.`;
+  rewrite(ALL_ROWS_PAGE, {
+    run,
     [result.name]: [tableOf(result), ...summary, origin].join("\n\n"),
     ...(other === null ? {} : { against: progressOf(compared, other, LATE_S3.name) }),
   });
 
-  if (result.name !== TRAINING.name && result.name !== WORKLOADS.name) return;
+  const mainRows = MAIN_ROWS[result.name];
+  if (mainRows === undefined) return;
+  const rows = result.rows.filter(({ name }) => mainRows.includes(name));
+  rewrite(MAIN_ROWS_PAGE, { run, [result.name]: tableOf({ ...result, rows }) });
+
   const [training, general] = [tables[TRAINING.name], tables[WORKLOADS.name]];
   if (training === undefined || general === undefined) return console.log("the chart and README.md need both training and workloads");
   writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf([general, training]));

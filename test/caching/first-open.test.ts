@@ -63,7 +63,7 @@ for name in sorted(os.listdir(here), key=int):
 `;
 
 test(
-  "[DIFF-1] a mapped page of a prefetched file is merged with another mount's change",
+  "[DIFF-8] a mapped page of a prefetched file is merged with another mount's change",
   async () => {
     await sh(writer, "mkdir mapped; for i in $(seq 12); do printf 0123456789 > mapped/$i; done; sync .");
     const contents = await runOk("python3", ["-c", MAP_AND_WRITE, `${reader.path}/mapped`, `${writer.path}/mapped`]);

@@ -64,7 +64,7 @@ async function fill(site: Site): Promise<{ files: Files; paths: Set<string> }> {
   return { files, paths };
 }
 
-test("[NODE-7, NODE-8, CLUSTER-5] after a failover, quotas and usage need no listing and no request for a stored chunk", async () => {
+test("[QUOTA-4, NODE-8, CLUSTER-5] after a failover, quotas and usage need no listing and no request for a stored chunk", async () => {
   const ports = { a: await freePort(), b: await freePort() };
   const serve = (name: string): string[] => [...GC_SOON, "--http", `127.0.0.1:${ports[name]}`];
   const cluster = await TestCluster.start({ names: ["a", "b"], init: s3.args("failover"), env: s3.environment, serve });
@@ -78,7 +78,7 @@ test("[NODE-7, NODE-8, CLUSTER-5] after a failover, quotas and usage need no lis
   await cluster.kill();
 });
 
-test("[NODE-7, NODE-8] nor after a single node was killed", async () => {
+test("[QUOTA-4, NODE-8] nor after a single node was killed", async () => {
   const port = await freePort();
   await using node = await TestNode.start({
     args: [...s3.args("restart"), ...GC_SOON, "--http", `127.0.0.1:${port}`],

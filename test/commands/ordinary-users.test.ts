@@ -27,7 +27,7 @@ beforeAll(async () => {
 });
 afterAll(cleanUp);
 
-test("[TRASH-1] a user restores a tree after rm -rf, with its attributes, links, empty files and long names", async () => {
+test("[TRASH-1, TRASH-9] a user restores a tree after rm -rf, with its attributes, links, empty files and long names", async () => {
   const describe = `cd alice; find tree -printf '%p %y %m %U:%G %n %l\\n' ! -type d -printf '%p %s %T@\\n' | sort
     find tree -type f -exec md5sum {} + | sort; getfacl -Rn tree | sort; getfattr -d tree/sub; stat -c %w tree tree/sub/link`;
   await as(
@@ -50,7 +50,7 @@ test("[TRASH-1] a user restores a tree after rm -rf, with its attributes, links,
   expect(await as(ROOT, "find .kiseki/trash -mindepth 2")).toBe("");
 });
 
-test("[TRASH-1] a restore takes the newest version, replaces nothing, and works in parts and on a mount without a trash", async () => {
+test("[TRASH-9] a restore takes the newest version, replaces nothing, and works in parts and on a mount without a trash", async () => {
   await as(ALICE, "cd alice; mkdir -p p/q; echo 1 > p/q/f; rm p/q/f; echo 2 > p/q/f; echo g > p/q/g; rm -r p; mkdir p");
   expect(await runOkAs(ALICE, other.path, "cd alice; kiseki trash restore p/q/f > /dev/null; cat p/q/f; ls p/q")).toBe("2\nf\n");
   expect(await trashOf(ALICE, "alice/p")).toEqual(["alice/p/q/f", "alice/p/q/g"]);

@@ -42,7 +42,7 @@ test("[WRITE-6] an append lands at the new end after another mount has truncated
   expect(lines).toEqual(["written after: (b'first\\n', b'first\\n')", "buffered before: (b'fi', b'fi')"]);
 });
 
-test("[WRITE-6] readers that follow a log concurrently with its appenders on every mount read exactly the file", async () => {
+test("[WRITE-10] readers that follow a log concurrently with its appenders on every mount read exactly the file", async () => {
   const lines = await share(py`
     def work(rank, path):
         reader, log = os.open(path, os.O_RDONLY), os.open(path, os.O_WRONLY | os.O_APPEND)
@@ -59,7 +59,7 @@ test("[WRITE-6] readers that follow a log concurrently with its appenders on eve
   expect(lines).toEqual([ALL_SUCCEED, "distinct lines: 150"]);
 });
 
-test("[WRITE-6] a reader that opens a file with buffered appends sees them at their final offset", async () => {
+test("[WRITE-10] a reader that opens a file with buffered appends sees them at their final offset", async () => {
   const lines = await share(py`
     log = os.open(A, os.O_WRONLY | os.O_APPEND); os.write(log, b"buffered\n")
     reader = os.open(A, os.O_RDONLY); seen = os.read(reader, 100)
@@ -70,7 +70,7 @@ test("[WRITE-6] a reader that opens a file with buffered appends sees them at th
   expect(lines).toEqual(["seen", "file"].map((what) => `${what}: b'buffered\\nfrom another mount\\n'`));
 });
 
-test("[DIFF-1] ranks on three mounts fill interleaved rows of the same mapped pages, and all rows are kept", async () => {
+test("[DIFF-8] ranks on three mounts fill interleaved rows of the same mapped pages, and all rows are kept", async () => {
   const lines = await share(py`
     ROW, ROWS = 100, 3_000
     row = lambda i, round: bytes([(i + round) % 3 * 100]) * ROW

@@ -238,7 +238,7 @@ class Mapping {
   }
 }
 
-test("[DIFF-1] two mounts that store to different bytes of the same mapped pages keep all of them, in any order of faults, writebacks and failures", async () => {
+test("[DIFF-8] two mounts that store to different bytes of the same mapped pages keep all of them, in any order of faults, writebacks and failures", async () => {
   await fc.assert(
     fc.asyncProperty(fc.array(mappingStep, { minLength: 10, maxLength: 30 }), async (steps) => {
       const expected = Buffer.alloc(MAPPED_PAGES * PAGE_BYTES, 1);

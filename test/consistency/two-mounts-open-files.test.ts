@@ -77,7 +77,7 @@ together(
 );
 
 together(
-  "[SHARE-4] a directory that the other mount removes is empty for its descriptors, and rm -rf of one tree succeeds on both mounts",
+  "[SHARE-17] a directory that the other mount removes is empty for its descriptors, and rm -rf of one tree succeeds on both mounts",
   py`
     import subprocess
     os.mkdir(A + "/d"); put(A + "/d/f", b"x"); fd = os.open(B + "/d", os.O_RDONLY); os.unlink(A + "/d/f"); os.rmdir(A + "/d")
@@ -90,7 +90,7 @@ together(
 );
 
 together(
-  "[ATOMIC-1, SHARE-4] a file that is replaced by rename again and again is never missing and never torn, on either mount",
+  "[ATOMIC-1, SHARE-17] a file that is replaced by rename again and again is never missing and never torn, on either mount",
   py`
     def version(i): return f"{i:06d}\\n".encode() * 3_000
     put(A + "/f", version(0)); sys.stdout.flush(); children = []

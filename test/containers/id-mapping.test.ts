@@ -60,7 +60,7 @@ test("[CONTAINER-3] a container works through an id-mapped mount as on a local d
   expect(await inContainer(plain.path, "true")).toMatchObject({ status: 1, stderr: "Invalid argument\n" });
 });
 
-test("[CONTAINER-3] commands and trusted attributes still tell users apart", async () => {
+test("[CONTAINER-6] commands and trusted attributes still tell users apart", async () => {
   await runOkAs(ROOT, mapped.path, "mkdir -m 777 shared; touch shared/tagged; setfattr -n trusted.a -v b shared/tagged");
   await runOkAs(ALICE, mapped.path, "echo x > shared/secret; rm shared/secret");
   const script = "kiseki trash list shared --json | grep -c secret || true; getfattr -m - shared/tagged | grep -c trusted || true";
@@ -68,7 +68,7 @@ test("[CONTAINER-3] commands and trusted attributes still tell users apart", asy
   expect(await runOkAs(ROOT, mapped.path, "getfattr -m - shared/tagged")).toContain("trusted.a");
 });
 
-test("[CONTAINER-3] after another mount's chown, no chmod is trusted", async () => {
+test("[CONTAINER-6] after another mount's chown, no chmod is trusted", async () => {
   await runOkAs(ROOT, mapped.path, `install -o ${ALICE.uid} -m 644 /dev/null given; sync .`);
   await runOkAs(ROOT, plain.path, `chown ${BOB.uid} given`);
   expect((await runAs(BOB, mapped.path, "chmod u+s given")).stderr).toContain("Operation not permitted");

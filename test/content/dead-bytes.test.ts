@@ -168,7 +168,7 @@ test("kiseki du --physical takes a directory whose names exceed one request, and
 test.each([
   ["namespace", ["--namespace", "default"]],
   ["tenant", []],
-])("[COMPACT-2] a write at the quota of its %s gets the space of dead bytes", async (_, args) => {
+])("[COMPACT-8] a write at the quota of its %s gets the space of dead bytes", async (_, args) => {
   await using node = await TestNode.start({ args: ["--gc-grace", "1s"] });
   await node.credentials("t");
   await limit(node, ...args, "--bytes", "3M");

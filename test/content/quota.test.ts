@@ -118,7 +118,7 @@ async function limitedNode(): Promise<TestNode> {
   return own;
 }
 
-test("[NODE-7] write itself is refused at the limit, earlier writes are kept, and two mounts share one limit", async () => {
+test("[QUOTA-2] write itself is refused at the limit, earlier writes are kept, and two mounts share one limit", async () => {
   const own = await limitedNode();
   const first = await TestMount.mount(own);
   const big = openSync(join(first.path, "big"), "w");
@@ -149,7 +149,7 @@ test("[NODE-7] write itself is refused at the limit, earlier writes are kept, an
   await own.stop();
 });
 
-test("[NODE-7] a node that is killed under writers at the limit keeps their acknowledged writes", async () => {
+test("[QUOTA-2] a node that is killed under writers at the limit keeps their acknowledged writes", async () => {
   const own = await limitedNode();
   const first = await TestMount.mount(own);
   const second = await TestMount.mount(own);
@@ -245,7 +245,7 @@ os.ftruncate(fd, 0); print("cut", os.fstat(fd).st_blocks)
   ]);
 });
 
-test("[NODE-7] names and extended attributes count against the limit; renames, changes and deletions still work", async () => {
+test("[NODE-7, QUOTA-1] names and extended attributes count against the limit; renames, changes and deletions still work", async () => {
   const own = await limitedNode();
   const at = (await TestMount.mount(own)).path;
   const filler = `
@@ -308,7 +308,7 @@ test("kiseki tenant limit reports invalid arguments", async () => {
   expect(JSON.parse((await limit("--json")).stdout)).toEqual({ tenant: "t", inodes: 6, namespaces: 2 });
 });
 
-test("[NODE-7] a limit set remotely with the CA applies at once, shows in df -i, and prints the usage; another CA changes nothing", async () => {
+test("[NODE-7, QUOTA-3] a limit set remotely with the CA applies at once, shows in df -i, and prints the usage; another CA changes nothing", async () => {
   const there = await TestNode.start();
   const mounted = await TestMount.mount(there);
   const network = ["tenant", "limit", "t", "--data-addr", there.addr, "--ca", join(there.dataDir, "pki")];

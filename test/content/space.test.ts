@@ -60,7 +60,7 @@ test("[SPACE-1] deleted, truncated and overwritten data is freed on the node's d
   await untilStored(0);
 });
 
-test("[SPACE-2] data that is uploaded and then overwritten before its commit leaves no chunks behind", async () => {
+test("[SPACE-13] data that is uploaded and then overwritten before its commit leaves no chunks behind", async () => {
   const program = `
 import os, sys
 fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)

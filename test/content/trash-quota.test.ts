@@ -41,7 +41,7 @@ test("[TRASH-5] a user at the quota sees the bytes of the trash, and frees them"
   await as(write);
 });
 
-test("[TRASH-1] a tree is deleted and restored, also in parts, without a free inode", async () => {
+test("[TRASH-1, TRASH-9] a tree is deleted and restored, also in parts, without a free inode", async () => {
   await using mount = await limitedMount("inodes", "--inodes", "100");
   const as = (script: string): Promise<string> => runOkAs(ALICE, mount.path, script);
   const describe = "find tree -printf '%p %y %m %s %l\\n' | sort";

@@ -10,7 +10,7 @@ import { Chance, CRASHES, howToRepeat, SEED } from "../random/settings.ts";
 import { cleanUp, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
 const WRITERS = 3;
-/** Changes acknowledged by close() and rename() survive the client's death only with wsync (BUFFER-1 in SEMANTICS.md). */
+/** Changes acknowledged by close() and rename() survive the client's death only with wsync (BUFFER-1). */
 const WSYNC = { args: ["-o", "wsync"] };
 /** From the start of the writers to the kill. */
 const KILL_AFTER_MIN_MS = 200;

@@ -76,7 +76,7 @@ test("[POD-9] a volume's grant is renewed in place when it is due or revoked, an
   expect(machine.log()).not.toContain("PRIVATE KEY");
 });
 
-test("[POD-10] a PersistentVolume with a Secret for staging only gets no other's mount, and gives its own to none", async () => {
+test("[POD-13] a PersistentVolume with a Secret for staging only gets no other's mount, and gives its own to none", async () => {
   const twin = (name: string, secret?: string): TestVolume => {
     const change = secret === undefined ? {} : { csi: { nodeStageSecretRef: { namespace: "ml", name: secret } } };
     api.createPod(`ml/${name}`, "m1", name);

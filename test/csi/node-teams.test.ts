@@ -64,7 +64,7 @@ test("[POD-10] a new pod does not inherit a grant that its Secret no longer has"
   await volume.end("old");
 });
 
-test("[POD-10] a Secret for staging only serves the pods of its own PersistentVolume, and can be renewed before the first", async () => {
+test("[POD-13] a Secret for staging only serves the pods of its own PersistentVolume, and can be renewed before the first", async () => {
   const volume = machine.volume("default", { name: "a" });
   await volume.stage({ grantFile, mountOptions: ["allow_other", "_netdev"] });
   const pids = mountProcesses(volume.stagingPath);
@@ -77,7 +77,7 @@ test("[POD-10] a Secret for staging only serves the pods of its own PersistentVo
   await volume.end("a", "b");
 });
 
-test("[POD-10] a pod that may write gets no mount that was staged read-only", async () => {
+test("[POD-13] a pod that may write gets no mount that was staged read-only", async () => {
   const volume = await machine.volume("default", { grantFile }).stage({ mountOptions: ["ro"] });
   const withoutSecret = machine.volume("default");
   await withoutSecret.publish("reader", { readOnly: true });

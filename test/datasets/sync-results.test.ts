@@ -106,7 +106,7 @@ test.each([
   ["a new directory", "mkdir in/new; head -c 1M /dev/urandom > in/new/f", ""],
   ["too many files", "touch in/new{1..30}", ""],
   ["old versions that have other names", "cp -al top/disk/d top/disk/backup", ""],
-])("[SYNC-8] --delete-before keeps the old versions if the result cannot fit: %s", async (_, change, flags) => {
+])("[SYNC-9] --delete-before keeps the old versions if the result cannot fit: %s", async (_, change, flags) => {
   const { sh, failure, mountOther } = await project(node);
   await mountOther("top/disk", "-t tmpfs -o size=2M,nr_inodes=30 none");
   await sh(`${version("240k")}; kiseki sync in top/disk/d; ${version("240k")}; ${change}`);
@@ -126,7 +126,7 @@ test("[SYNC-8] old versions count for --max-delete, and are listed; holes need n
   expect(listed.match(/^delete \d$/gm)).toHaveLength(8);
 });
 
-test("[SYNC-8] at a quota, old versions go only if that frees enough", async () => {
+test("[SYNC-9] at a quota, old versions go only if that frees enough", async () => {
   const { sh, failure } = await project(node, "--bytes 8600K --ca $CA");
   await sh(`${version("1M")}; kiseki sync in $NS/d; ${version("1200k")}`);
   expect(await failure("kiseki sync in $NS/d --delete-before")).toMatch(KEPT);

@@ -15,14 +15,14 @@ const shapeOf = (text) =>
     .map((line) => line.replace(/(?<=\| )[\d,.]+( \([\d.]+\)| %)?(?= \|)/g, "."));
 
 test(
-  "the tables of PERFORMANCE.md have the rows and subjects that the benchmarks measure",
+  "the tables of BENCHMARKS.md have the rows and subjects that the benchmarks measure",
   async () => {
-    const published = readFileSync(join(REPO, "docs/reference/PERFORMANCE.md"), "utf8");
+    const published = readFileSync(join(REPO, "docs/reference/BENCHMARKS.md"), "utf8");
     const options = { env: { KISEKI_BIN: KISEKI }, timeoutMs: TIMEOUT_MS };
     const printed = await runOk(join(REPO, "scripts/bench"), ["--size", "0.01", "--rounds", "1"], options);
     expect(shapeOf(printed).length).toBeGreaterThan(24);
     expect(shapeOf(printed)).toEqual(shapeOf(published));
-    expect(readFileSync(join(REPO, "docs/reference/PERFORMANCE.md"), "utf8")).toBe(published);
+    expect(readFileSync(join(REPO, "docs/reference/BENCHMARKS.md"), "utf8")).toBe(published);
   },
   TIMEOUT_MS,
 );

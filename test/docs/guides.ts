@@ -192,7 +192,6 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     },
     commands: { "--replace --all": hasLabels("/mnt/data/train"), "cluster status": REPEATED, "cluster upgrade": hasResults },
   },
-  "docs/reference/COMPATIBILITY.md": {
-    instructions: { "stop the node, and start it once": "stop_node", "stop the old node": "stop_node" },
-  },
+  "docs/reference/COMPATIBILITY.md": { instructions: { "stop the node, and start it once": "stop_node" } },
+  "docs/reference/OLD-RELEASES.md": { instructions: { "stop the old node": "stop_node" } },
 };

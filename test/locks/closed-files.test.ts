@@ -44,7 +44,7 @@ test.each([
   ["flock", "flock"],
   ["ofd", "ofd"],
   ["ofd", "getlk"],
-])("[SHARE-5] a lock (%s) holds until the last close or the exit, and no longer (%s)", async (held, wanted) => {
+])("[LOCK-1] a lock (%s) holds until the last close or the exit, and no longer (%s)", async (held, wanted) => {
   const script = py`
     other, fd = opened(near), opened(far)
     ${held}(fd); os.close(os.dup(fd)); attempt(${wanted}, other)
@@ -57,7 +57,7 @@ test.each([
   expect(await attempts(script)).toEqual(["busy", "free", "free"]);
 });
 
-test.each(["near", "far"])("[SHARE-5] read-ahead in flight does not prolong the lock of a closed file, on the %s mount", async (mount) => {
+test.each(["near", "far"])("[LOCK-1] read-ahead in flight does not prolong the lock of a closed file, on the %s mount", async (mount) => {
   const script = py`
     with open(near, "wb") as f: f.write(os.urandom(2 << 20)); os.fsync(f)
     fd, other = os.open(far, os.O_RDONLY), os.open(${mount}, os.O_RDONLY)
@@ -68,7 +68,7 @@ test.each(["near", "far"])("[SHARE-5] read-ahead in flight does not prolong the 
   expect(await attempts(script)).toEqual(["busy", "free"]);
 });
 
-test("[SHARE-5] writes that fill the kernel's background queue do not prolong the lock of a closed file", async () => {
+test("[LOCK-1] writes that fill the kernel's background queue do not prolong the lock of a closed file", async () => {
   const script = py`
     bulk = os.open(far + ".bulk", os.O_WRONLY | os.O_CREAT | os.O_DIRECT)
     writer = threading.Thread(target=os.write, args=(bulk, mmap.mmap(-1, 48 << 20)))
@@ -80,7 +80,7 @@ test("[SHARE-5] writes that fill the kernel's background queue do not prolong th
   expect(new Set(await attempts(script))).toEqual(new Set(["free"]));
 });
 
-test("[SHARE-5] a non-blocking lock does not wait until a frozen holder loses its lock", async () => {
+test("[LOCK-1] a non-blocking lock does not wait until a frozen holder loses its lock", async () => {
   const [holder, other] = [new Locker(), new Locker()];
   expect(await holder.all(`open f ${far.path}/frozen O_RDWR`, "flock f ex")).toEqual(["ok", "ok"]);
   expect(await other.all(`open f ${near.path}/frozen O_RDWR`, "flock f ex")).toEqual(["ok", "EAGAIN"]);

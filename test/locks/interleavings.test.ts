@@ -90,7 +90,7 @@ test.each(KINDS)("an unlock during an outage takes effect when the writes under 
   expect(a.unpublished.has(FILE)).toBe(false);
 });
 
-test("[SHARE-8] a silent mount loses only the files on which another mount got a conflicting lock", async () => {
+test("[LOCK-3] a silent mount loses only the files on which another mount got a conflicting lock", async () => {
   const cases: [LockRange, "read" | "write", LockRange, "read" | "write", boolean][] = [
     [null, "read", null, "read", false],
     [null, "read", null, "write", true],
@@ -135,7 +135,7 @@ test("a silent mount's writes under a released lock are withdrawn when another m
   expect(a.unpublished.has(FILE)).toBe(false);
 });
 
-test("[SHARE-8] a mount that misses the grace period keeps the locks that nobody took", async () => {
+test("[LOCK-4] a mount that misses the grace period keeps the locks that nobody took", async () => {
   for (const ino of [FILE, OTHER]) expect(await a.lock(ino, "write")).toBe("ok");
   site.restartNode();
   await b.connect();
@@ -156,7 +156,7 @@ test.each([1, 2])("a lock that another mount has had is not reclaimed after a re
   expect(a.isFenced(FILE)).toBe(true);
 });
 
-test("[SHARE-8] a fenced descriptor stays fenced: when its wait ends, and after a restart of the process", async () => {
+test("[LOCK-3] a fenced descriptor stays fenced: when its wait ends, and after a restart of the process", async () => {
   expect([await a.lock(FILE, "write", [0, 10]), await b.lock(FILE, "write", [10, 20])]).toEqual(["ok", "ok"]);
   const waiting = a.set(FILE, "write", [10, 20], true);
   waiting?.catch(() => undefined);
@@ -170,7 +170,7 @@ test("[SHARE-8] a fenced descriptor stays fenced: when its wait ends, and after 
   expect(a.isFenced(FILE)).toBe(true);
 });
 
-test("[SHARE-5] a mount holds 65,536 locks, at a fixed number of notes each, and keeps them across a restart", async () => {
+test("[LOCK-2] a mount holds 65,536 locks, at a fixed number of notes each, and keeps them across a restart", async () => {
   for (let ino = 1; ino <= LOCKS_PER_SESSION_MAX; ino++) await a.set(ino, "read", null);
   expect(a.notesWritten).toBe(LOCKS_PER_SESSION_MAX + LOCK_FILES_MAX);
   expect(await a.lock(LOCKS_PER_SESSION_MAX + 1, "read")).toBe("ENOLCK");

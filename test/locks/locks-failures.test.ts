@@ -25,7 +25,7 @@ function untilResponse(locker: Locker, command: string, response: string): Promi
   return until(async () => (await locker.do(command)) === response, `${command} to give ${response}`);
 }
 
-test("[SHARE-8] a waiter on another mount gets a killed mount's locks when its lease expires", async () => {
+test("[LOCK-3] a waiter on another mount gets a killed mount's locks when its lease expires", async () => {
   await using dying = await TestMount.mount(node);
   const a = await opened(join(dying.path, "killed"));
   expect(await a.all("flock f ex", "range f ex 0 10")).toEqual(["ok", "ok"]);
@@ -38,7 +38,7 @@ test("[SHARE-8] a waiter on another mount gets a killed mount's locks when its l
   for (const one of [a, b]) await one.end();
 });
 
-test("[SHARE-8] a frozen mount loses its locks to another mount; its holders get EIO, and their writes do not overwrite the new holder's", async () => {
+test("[LOCK-3] a frozen mount loses its locks to another mount; its holders get EIO, and their writes do not overwrite the new holder's", async () => {
   await using frozen = await TestMount.mount(node);
   const holder = await opened(join(frozen.path, "frozen"));
   const reader = await opened(join(frozen.path, "frozen"), "O_RDONLY");

@@ -92,7 +92,7 @@ test("[SHARE-5] a waiter gets the lock after an unlock, a close, or kill -9 of t
   }
 });
 
-test("[SHARE-5] closing any descriptor of a file releases the process's fcntl locks, and no others", async () => {
+test("[LOCK-1] closing any descriptor of a file releases the process's fcntl locks, and no others", async () => {
   const [a, b, name] = await pair();
   await a.all("flock f ex", "range f ex 0 10");
   expect(await b.all("range f ex 0 10", "flock f ex")).toEqual(["EAGAIN", "EAGAIN"]);

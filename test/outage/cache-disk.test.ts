@@ -11,7 +11,7 @@ import { onCleanUp } from "../support/resources.ts";
 
 afterAll(cleanUp);
 
-test("[CACHE-5] while the cache disk hangs, reads go to the node, and writes, status and umount return", async () => {
+test("[CACHE-10] while the cache disk hangs, reads go to the node, and writes, status and umount return", async () => {
   const node = await TestNode.start();
   const small = await storeFile(node, "small", 1);
   // Each fits into L1: a pass over a larger file evicts nothing.

@@ -53,7 +53,7 @@ test("[WRITE-7] an extending write from a bad address does not undo another moun
   expect(await python("fault", script)).toBe("EFAULT b'theirs'");
 });
 
-test("[DIFF-4] SIGKILL and a handled SIGTERM end a write that waits for a frozen node", async () => {
+test("[DIFF-10] SIGKILL and a handled SIGTERM end a write that waits for a frozen node", async () => {
   const script = py`
     def start(signum):
         global fd

@@ -15,7 +15,7 @@ const RAW = py`
       begin = time.monotonic(); do(label, function, *args); return time.monotonic() - begin
 `;
 
-test("[DIFF-4] a read that waits for a frozen node returns EINTR, and the mount recovers when the node resumes", async () => {
+test("[DIFF-9] a read that waits for a frozen node returns EINTR, and the mount recovers when the node resumes", async () => {
   await lab.python(lab.mount.path, `put("big", pattern(9_000_000))`);
   await lab.remount(); // empties the caches
   const lines = await lab.python(
@@ -123,7 +123,7 @@ test("a process that waits for a frozen node can be killed: at once in a read, o
   expect(lines).toEqual(["read: killed", "buffered read: killed", "changes: ['killed', 'killed']", "after: True", "after: b'x'"]);
 });
 
-test("[DIFF-4] a blocked read continues after a wake-up that is not a signal", async () => {
+test("[DIFF-9] a blocked read continues after a wake-up that is not a signal", async () => {
   await lab.python(lab.mount.path, `put("traced", pattern(9_000_000))`);
   await lab.remount();
   const lines = await lab.python(

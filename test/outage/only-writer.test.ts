@@ -11,7 +11,7 @@ file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
 for line in sys.stdin: print(os.write(file, line.encode()), flush=True)
 os.fsync(file)`;
 
-test("[SHARE-10] a file's only writer keeps writing while the node is stopped", async () => {
+test("[SHARE-15] a file's only writer keeps writing while the node is stopped", async () => {
   const node = await TestNode.start();
   const mount = await TestMount.mount(node);
   const writer = new Dialog("python3", ["-c", WRITER, join(mount.path, "log")]);

@@ -39,7 +39,7 @@ test("[OUTAGE-1] a job keeps reading cached data, names and attributes, however 
   await mount.unmount();
 });
 
-test("[OUTAGE-1] a mount of several namespaces still lists them", async () => {
+test("[OUTAGE-11] a mount of several namespaces still lists them", async () => {
   const node = await nodeWithPolicy("max_disconnect_seconds=120");
   const where = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
   await runOk(KISEKI, ["namespace", "create", "more", ...where]);

@@ -27,7 +27,7 @@ async function site(): Promise<{ node: TestNode; blocks: number }> {
   return { node, blocks };
 }
 
-test("[STAGE-3, OUTAGE-1, SNAP-2] listings that a mount has only in part wait for the node, and do not block a dataset", async () => {
+test("[STAGE-3, OUTAGE-11, SNAP-2] listings that a mount has only in part wait for the node, and do not block a dataset", async () => {
   const { node } = await site();
   const [live, snapshot, all] = await Promise.all([
     TestMount.mount(node),

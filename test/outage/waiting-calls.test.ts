@@ -84,7 +84,7 @@ test("[ATOMIC-7] soft: a change that was sent to a frozen node fails with EIO af
   await mount.unmount();
 });
 
-test("[DIFF-4] a signal ends a call that waits for a dead node, and the call has no effect", async () => {
+test("[DIFF-4, DIFF-9] a signal ends a call that waits for a dead node, and the call has no effect", async () => {
   const node = await TestNode.start();
   const first = await TestMount.mount(node);
   await runOk("sh", ["-ec", "mkdir m u k s cold; touch u/f mode locked; head -c 3000000 /dev/zero > big"], { cwd: first.path });

@@ -6,7 +6,7 @@ import { py } from "../support/posix/posix.ts";
 
 afterAll(cleanUp);
 
-test("[SHARE-10] a mount keeps its ranges while the node stalls for longer than a lease", async () => {
+test("[SHARE-14] a mount keeps its ranges while the node stalls for longer than a lease", async () => {
   const node = await TestNode.start();
   const [here, there] = [await TestMount.mount(node), await TestMount.mount(node)];
   const readDuringStall = py`

@@ -1,4 +1,4 @@
-/** mmap(2): shared mappings, of one mount and of two, private ones, and those that are refused (docs/reference/SEMANTICS.md DIFF-1). */
+/** mmap(2): shared mappings, of one mount and of two, private ones, and those that are refused (docs/internals/SPECIFICATION.md DIFF-1). */
 import { expect, test } from "bun:test";
 import { SEED } from "../random/settings.ts";
 import { TestMount } from "../support/mount/test-mount.ts";

@@ -207,7 +207,7 @@ async function look(
 }
 
 test(
-  "[TRUST-8] one altered byte of a record affects only its own entry, and rm works",
+  "[TRUST-8, TRUST-10] one altered byte of a record affects only its own entry, and rm works",
   async () => {
     for (const where of WHERE) await oneByte(where);
   },
@@ -256,7 +256,7 @@ test(
 );
 
 test(
-  "[WRITE-5] a file that can no longer be flushed does not block writes to other files of the mount",
+  "[WRITE-9] a file that can no longer be flushed does not block writes to other files of the mount",
   async () => {
     const make = `put("unwritable", pattern(1 << 20)); print(os.stat("unwritable").st_ino)`;
     const [ino = 0] = (await lab.python(lab.mount.path, make)).map(Number);

@@ -1,5 +1,5 @@
 /**
- * The mount process's resource use with many locked files, written files and extended attributes: the figures of docs/reference/SCALING.md.
+ * The mount process's resource use with many locked files, written files and extended attributes: the figures of docs/internals/COSTS.md.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";

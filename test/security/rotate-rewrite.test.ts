@@ -130,7 +130,7 @@ test("[CRED-7] a mounted tree is re-encrypted under a concurrent writer: the tre
   expect(Object.keys(storedEpochs(node))).toEqual(["2"]);
 });
 
-test("[CRED-7] a killed rewrite resumes, and afterwards no intermediate data key is needed", async () => {
+test("[CRED-14] a killed rewrite resumes, and afterwards no intermediate data key is needed", async () => {
   const node = await startNode();
   const mount = await TestMount.mount(node);
   const fill = (name: string) => [
@@ -226,7 +226,7 @@ test("[CRED-7] open files keep working when their chunks have been rewritten and
   await mount.unmount();
 });
 
-test("[CRED-7] an interrupted rewrite finishes its current work, and prints how to resume", async () => {
+test("[CRED-14] an interrupted rewrite finishes its current work, and prints how to resume", async () => {
   const node = await startNode();
   const mount = await TestMount.mount(node);
   await runOk("bash", ["-e", "-c", "for i in 1 2 3 4 5 6 7 8; do head -c 3000000 /dev/urandom > $i; done; sync"], { cwd: mount.path });
@@ -248,7 +248,7 @@ test("[CRED-7] an interrupted rewrite finishes its current work, and prints how 
   await mount.unmount();
 });
 
-test("[CRED-7] corrupt files are reported and skipped, and do not stop the rewrite", async () => {
+test("[CRED-14] corrupt files are reported and skipped, and do not stop the rewrite", async () => {
   const node = await startNode();
   const mount = await TestMount.mount(node);
   await runOk("bash", ["-e", "-c", "echo good > good; echo bad > bad; head -c 3000000 /dev/urandom > lost; sync"], { cwd: mount.path });
@@ -299,7 +299,7 @@ test("conflicting options and invalid rates are refused before any work starts",
   }
 });
 
-test("[CRED-7] a namespace without space for its re-encrypted data is skipped and named, and the others are rewritten", async () => {
+test("[CRED-15] a namespace without space for its re-encrypted data is skipped and named, and the others are rewritten", async () => {
   await using node = await startNode();
   const own = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
   const names = ["a-full", "b-snapshot", "c-free"];

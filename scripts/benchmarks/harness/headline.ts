@@ -2,7 +2,7 @@
 import { comparedFigures, markdownTable, standingOf } from "./report.ts";
 import type { Measured } from "./results.ts";
 
-/** Both map a name in PERFORMANCE.md to the README's words. */
+/** Both map a name in BENCHMARKS.md to the README's words. */
 const PEERS = { "ceph-fuse": "ceph-fuse", gocryptfs: "gocryptfs", passthrough_ll: "unencrypted FUSE in C", ext4: "local ext4" };
 const ROWS = {
   "staged-epoch-110k": "first epoch over staged images of 110 KB",
@@ -17,7 +17,7 @@ export function headlineOf(training: Measured, general: Measured, subject: strin
   const single = Object.entries(ROWS).map(([name, label]) => {
     const row = [...training.rows, ...general.rows].find((each) => each.name === name);
     if (row === undefined) throw new Error(`the README shows the row ${name}, which was not measured`);
-    // All of the row's samples decide its rounding, so that the ratio to ext4 equals that of PERFORMANCE.md.
+    // All of the row's samples decide its rounding, so that the ratio to ext4 equals that of BENCHMARKS.md.
     const ratioTo = (peer: string): string =>
       comparedFigures([row.values[peer], row.values[subject], ...Object.values(row.values)]).ratios[1] ?? "";
     return [label, ...peers.map(ratioTo)];

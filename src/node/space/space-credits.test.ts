@@ -34,7 +34,7 @@ const put = (client: NodeClient, n: number, bytes: number) =>
   );
 const free = async (client: NodeClient) => (await client.call("statfs", { ns: NS })).response.freeBytes;
 
-test("[NODE-7] credits never exceed the limit, and one session's credit is unavailable to another and to puts without credit", async () => {
+test("[QUOTA-3] credits never exceed the limit, and one session's credit is unavailable to another and to puts without credit", async () => {
   await limited();
   const [one, other] = [await node.client("acme"), await node.client("acme")];
   expect(await credit(one, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false, isOwnDisk: true });
@@ -61,7 +61,7 @@ test("advance credit is a fraction of the free space, and a smaller request retu
   expect(await credit(other, 30 * MIB)).toEqual({ granted: 30 * MIB, overQuota: false, isOwnDisk: true });
 });
 
-test("[NODE-7] the credit of a session that was killed comes back when the session ends", async () => {
+test("[QUOTA-3] the credit of a session that was killed comes back when the session ends", async () => {
   await limited({ sessionTimeoutMs: 1_000 });
   const [one, other] = [await node.client("acme"), await node.client("acme")];
   expect((await credit(one, 30 * MIB)).granted).toBe(30 * MIB);

@@ -112,7 +112,7 @@ test("a plain deletion, as an older release sends it, keeps the file too, and th
   await Promise.all([deleter.end(), opener.end()]);
 });
 
-test("[SHARE-4] the second attempt of a call by path finds its file, although the name is replaced again after the lookup", async () => {
+test("[SHARE-17] the second attempt of a call by path finds its file, although the name is replaced again after the lookup", async () => {
   const { deleter, opener, ino, handle, freed } = await setUp();
   const replace = () => deleter.fs.rename(caller(), ROOT, "new", ROOT, "f", 0);
   opener.fs.release(ino, handle);

@@ -83,7 +83,7 @@ async function recoveredFiles(): Promise<Record<string, string>> {
 }
 
 test.each(["batched", "sent alone"])(
-  "[ATOMIC-7] an append that was %s, and whose outcome the node has forgotten, is recovered and not repeated",
+  "[ATOMIC-8] an append that was %s, and whose outcome the node has forgotten, is recovered and not repeated",
   async (how) => {
     await (how === "batched" ? a : b).put("log", "start ");
     for (const mount of [a, b]) await mount.fs.syncAll();

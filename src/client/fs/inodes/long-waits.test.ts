@@ -3,7 +3,7 @@ import { LongWaits } from "./long-waits.ts";
 
 afterEach(() => jest.useRealTimers());
 
-test("[SHARE-12] a long wait is logged with its cause, once for many calls", async () => {
+test("[SHARE-16] a long wait is logged with its cause, once for many calls", async () => {
   jest.useFakeTimers();
   const logged: string[] = [];
   let isNodeHeard = true;

@@ -56,7 +56,7 @@ async function openOnAll(name: string): Promise<OpenFile[]> {
   return files;
 }
 
-test("[SHARE-3] stat shows the size, blocks and mtime of buffered writes, and waits for no upload", async () => {
+test("[SHARE-3, SHARE-13] stat shows the size, blocks and mtime of buffered writes, and waits for no upload", async () => {
   const [a, b, looker] = mounts;
   const files = await openOnAll("watched");
   using _ = holdUploads();

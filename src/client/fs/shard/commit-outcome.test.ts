@@ -70,7 +70,7 @@ test("after an I/O error the node is asked whether it has applied the delta", as
   expect(await resend(client, delta, failed)).toMatchObject({ ok: true, replayed: true });
 });
 
-test("[ATOMIC-7] when the node has forgotten the session, a delta's own records prove that it was applied", async () => {
+test("[ATOMIC-8] when the node has forgotten the session, a delta's own records prove that it was applied", async () => {
   const [before, after] = [await node.client("forgetful"), await node.client("forgetful")];
   const commit = (delta: Delta) => () => before.call("commit", { ns, delta });
   const own = creation(1, 5, { bumps: [BUMP] });

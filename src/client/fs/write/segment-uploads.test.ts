@@ -37,13 +37,13 @@ async function receipted(...responses: (boolean | Error)[]) {
   return { buffer, segment, requests };
 }
 
-test("a chunk whose receipt is refused is uploaded again, at the owner, once for all callers", async () => {
+test("[SPACE-12] a chunk whose receipt is refused is uploaded again, at the owner, once for all callers", async () => {
   const { buffer, segment, requests } = await receipted(false);
   await Promise.all([buffer.uploads.hold(segment), buffer.uploads.hold(segment), buffer.uploads.send(segment)]);
   expect([requests, buffer.dirtyCells, segment.upload]).toEqual([["any", "present", "owner"], 0, null]);
 });
 
-test("an outage of the owner costs neither the plaintext nor a second upload", async () => {
+test("[SPACE-12] an outage of the owner costs neither the plaintext nor a second upload", async () => {
   const { buffer, segment, requests } = await receipted(new TransportError("timeout", "no response"), true);
   await expect(buffer.uploads.hold(segment)).rejects.toThrow("no response");
   expect(segment.copy(0, DATA.length)).toEqual(DATA);

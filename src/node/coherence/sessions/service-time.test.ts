@@ -36,7 +36,7 @@ async function recalledHolder() {
   return { holder, lostFiles };
 }
 
-test("[SHARE-10] a shutdown that outlasts a lease takes no range", async () => {
+test("[SHARE-14] a shutdown that outlasts a lease takes no range", async () => {
   const { lostFiles } = await recalledHolder();
   const { collector } = node.node;
   const stop = collector.stop.bind(collector);
@@ -45,7 +45,7 @@ test("[SHARE-10] a shutdown that outlasts a lease takes no range", async () => {
   expect(await lostFiles()).toEqual([]);
 });
 
-test("[SHARE-10] a client keeps its range while the node does not read its connection", async () => {
+test("[SHARE-14] a client keeps its range while the node does not read its connection", async () => {
   const { holder, lostFiles } = await recalledHolder();
   const { shard } = (await node.node.tenant("acme")).namespace(FILE.ns);
   const [get, slowDisk] = [shard.get.bind(shard), Bun.sleep(LEASE_MS + 1_000)];

@@ -122,7 +122,7 @@ test("concurrent large reads run in order, each is consistent, and commits do no
   rmSync(directory, { recursive: true });
 });
 
-test("[NODE-5] a delete of many references is visible at once, and runs in slices, also across a restart", async () => {
+test("[NODE-11] a delete of many references is visible at once, and runs in slices, also across a restart", async () => {
   const directory = makeDirectory();
   let engine = new SqliteEngine(directory);
   let shard = await engine.open("t", "default");

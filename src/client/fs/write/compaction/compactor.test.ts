@@ -143,7 +143,7 @@ async function nearQuota(freeBytes: number): Promise<OpenFile> {
   return await a.open("f");
 }
 
-test("[COMPACT-2] during a backup, compaction takes only spare space, which the quota does not count, and then waits", async () => {
+test("[COMPACT-7] during a backup, compaction takes only spare space, which the quota does not count, and then waits", async () => {
   const file = await nearQuota(4 * MIB);
   const endBackup = node.node.collector.hold(() => undefined);
   const borrow = spyOn(node.node.spare, "borrow");
@@ -157,7 +157,7 @@ test("[COMPACT-2] during a backup, compaction takes only spare space, which the 
   expect(await compacted).toMatchObject({ copiedBytes: 15 * 384 * KIB });
 });
 
-test.each(["write", "fallocate"])("[COMPACT-2] another mount's %s waits for the space of a running copy", async (call) => {
+test.each(["write", "fallocate"])("[COMPACT-8] another mount's %s waits for the space of a running copy", async (call) => {
   const file = await nearQuota(4 * MIB);
   const other = await b.open("other");
   const recall = spyOn(node.node.spare, "recall").mockClear();
@@ -223,7 +223,7 @@ test("[COMPACT-1] files that are written once or appended to, also by two mounts
   }
 });
 
-test("[COMPACT-1] a file that two mounts overwrite is left alone until they have closed it", async () => {
+test("[COMPACT-6] a file that two mounts overwrite is left alone until they have closed it", async () => {
   const writers = [[a, await a.open("f"), 0] as const, [b, await b.open("f"), 32 * MIB] as const];
   const calls = writers.map(([mount]) => spyOn(mount.opened.client.node, "call"));
   for (let i = 0; i < 12; i++) {
@@ -236,7 +236,7 @@ test("[COMPACT-1] a file that two mounts overwrite is left alone until they have
   await until(async () => (await survey(writers[0][1])).physicalBytes < 2 * MIB);
 });
 
-test("[COMPACT-1, COMPACT-2] a file that two mounts keep overwriting is compacted among their writes", async () => {
+test("[COMPACT-6, COMPACT-2] a file that two mounts keep overwriting is compacted among their writes", async () => {
   const writers = [[a, await a.open("f"), 0] as const, [b, await b.open("f"), MIB] as const];
   const model = Buffer.alloc(2 * MIB);
   const write = (mount: LocalMount, file: OpenFile, at: number, content: string): Promise<void> => {
@@ -255,7 +255,7 @@ test("[COMPACT-1, COMPACT-2] a file that two mounts keep overwriting is compacte
   for (const [mount] of writers) expect((await mount.read("f")) === model.toString("latin1")).toBe(true);
 });
 
-test("[COMPACT-1, COMPACT-2] random changes of an open file match a model, and its space stays bounded", async () => {
+test("[COMPACT-6, COMPACT-2] random changes of an open file match a model, and its space stays bounded", async () => {
   const [chance, file, model] = [new Chance(SEED), await a.open("f"), randomBytes(2 * MIB)];
   await store(a, file, model.toString("latin1"), 0);
   for (let i = 0; i < 300; i++) {
