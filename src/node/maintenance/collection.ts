@@ -6,7 +6,7 @@ import { chunkName } from "#node/metadata/tables/chunk-list.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Disposal } from "./disposal.ts";
 
-/** Candidates that are looked up in all namespaces together: several times the deletions in flight, to keep a slow store busy. */
+/** Candidates that are looked up together: several times the deletions in flight, to keep a slow store busy. */
 const ROUND_CHUNKS = 6_000;
 /** Queued chunks that stay listed in one shard. Every collection reads them again. */
 const QUEUED_LISTED_MAX = 1_024;

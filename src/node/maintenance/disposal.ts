@@ -84,7 +84,7 @@ export class Disposal {
     return this.#parts.routing.serves(tenant.name) && this.#parts.tenants.get(tenant.name) === tenant;
   }
 
-  /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
+  /** Deletes the unneeded ones of these distinct chunks, except in a dry run. A namespace is queried at most once for all of them. */
   async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun, force }: DisposalOptions): Promise<Disposed> {
     if (chunks.length === 0) return { outcomes: [], failure: null };
     const confirm = async (): Promise<void> => (dryRun ? undefined : await this.#parts.permit.confirm());

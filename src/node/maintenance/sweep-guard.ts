@@ -57,7 +57,8 @@ export async function judgeSweep(tenant: Tenant, graceMs: number, stop: AbortSig
   const scale = total / Math.max(1, examined.length);
   const isTooMany = (count: number): boolean =>
     count * scale - holds.releasedUnnamed > Math.max(UNEXPLAINED_CHUNKS_MAX, UNEXPLAINED_SHARE_MAX * total);
-  const unheld = examined.filter(({ id }) => !holds.knows(id));
+  const { others } = await tenant.chunkIndex.splitByClosedShards(examined);
+  const unheld = others.filter(({ id }) => !holds.knows(id));
   const { recent } = await tenant.references(
     unheld.map(({ id }) => id),
     Number.POSITIVE_INFINITY,

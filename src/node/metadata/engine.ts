@@ -29,7 +29,7 @@ export interface MetadataEngine {
   /** Names of the tenant's namespaces, sorted. */
   list(tenant: string): string[];
   /** Opens or creates a namespace's shard. Returns the same object until the shard is deleted. */
-  open(tenant: string, namespace: string): Promise<Shard>;
+  open(tenant: string, namespace: string): Promise<EngineShard>;
   /**
    * Closes a namespace, frees its name, and retains it until `untilSec` (Unix time). The returned id still opens it, so that its chunk
    * references can be read.
@@ -293,6 +293,26 @@ export interface Shard extends ShardReader {
   scrub(from: ScrubPosition | null): MaybePromise<ScrubStep>;
   /** Verifies all checksums and reference counts, and yields one line for each problem. `onChunk` gets each referenced chunk. */
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string>;
+}
+
+/** Follows the chunk rows of one shard. */
+export interface ChunkWatcher {
+  /** The shard has been opened, so reading it is cheap for a while. */
+  opened(): void;
+  /** These chunks may have got a row. Called before any read can see it. */
+  added(ids: readonly Uint8Array[]): void;
+  /** Rows have been corrected or removed. */
+  changed(): void;
+  /** Any row may have changed without a call of `added`. */
+  lostTrack(): void;
+}
+
+/** A shard that its engine opens on demand, and closes when it is idle. */
+export interface EngineShard extends Shard {
+  /** The shard is closed, and had no unreferenced chunk when it was last open. */
+  readonly isAtRest: boolean;
+  /** Neither opens the shard nor keeps it open. Call the result to stop. */
+  watchChunks(watcher: ChunkWatcher): () => void;
 }
 
 /** The first namespace of every tenant. */

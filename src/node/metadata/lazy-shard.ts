@@ -10,8 +10,10 @@ import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts
 import type {
   ChunkSize,
   ChunkSums,
+  ChunkWatcher,
   CommitOutcome,
   CommitRequest,
+  EngineShard,
   NewChunks,
   ScrubPosition,
   Shard,
@@ -23,9 +25,11 @@ import type {
 } from "./engine.ts";
 
 const IDLE_MS = 60_000;
+/** Background work keeps a shard open only this long, which covers the pause between two garbage collections. */
+const BACKGROUND_IDLE_MS = 15_000;
 const IDLE_CHECK_MS = 1_000;
-/** Each close blocks the event loop for some milliseconds. */
-const CLOSED_AT_ONCE_MAX = 1;
+/** Each close blocks the event loop for about a millisecond, so requests get this long between two. */
+const CLOSE_PAUSE_MS = 20;
 /** Timeout for getting a slot when all open shards are busy. */
 const PLACE_TIMEOUT_MS = 10_000;
 const PLACE_POLL_MS = 5;
@@ -35,6 +39,8 @@ export interface ClosableShard extends Shard {
   readonly isBusy: boolean;
   /** It is returning space to the disk. Closing interrupts that until the next open. */
   readonly isShrinking: boolean;
+  /** When the oldest unreferenced chunk lost its last reference, by Date.now(); Infinity if there is none. @throws NodeError */
+  readonly oldestLooseMs: number;
   /** See DatabaseFile. */
   readonly rewriteGainBytes: number;
   /** Applies one batch of other nodes' entries from the shared log. Returns whether more may remain. */
@@ -48,13 +54,14 @@ export interface ClosableShard extends Shard {
 /** The open shards of one engine. */
 export class OpenShards {
   readonly #max: number;
-  /** Unordered. Eviction picks by the time of last use. */
+  /** Unordered. Eviction picks the one that would close first. */
   readonly #open = new Set<LazyShard>();
   readonly #timer: ReturnType<typeof setInterval>;
+  #isClosingIdle = false;
 
   constructor(max: number) {
     this.#max = max;
-    this.#timer = setInterval(() => this.#closeIdle(), IDLE_CHECK_MS);
+    this.#timer = setInterval(() => void this.#closeIdle(), IDLE_CHECK_MS);
     this.#timer.unref();
   }
 
@@ -91,7 +98,7 @@ export class OpenShards {
     const deadline = performance.now() + PLACE_TIMEOUT_MS;
     while (this.#open.size >= this.#max) {
       let oldest: LazyShard | null = null;
-      for (const shard of this.#open) if (shard.isIdle && (oldest === null || shard.usedMs < oldest.usedMs)) oldest = shard;
+      for (const shard of this.#open) if (shard.isIdle && (oldest === null || shard.closesAtMs < oldest.closesAtMs)) oldest = shard;
       if (oldest !== null) await oldest.evict();
       else if (performance.now() > deadline)
         throw new NodeError("io", `${this.#max} namespaces are in use at once; raise the node's limit of open files`);
@@ -99,14 +106,15 @@ export class OpenShards {
     }
   }
 
-  #closeIdle(): void {
-    const before = performance.now() - IDLE_MS;
-    let left = CLOSED_AT_ONCE_MAX;
-    for (const shard of this.#open) {
-      if (left === 0 || !shard.isIdle || shard.isShrinking || shard.usedMs >= before) continue;
-      left--;
+  async #closeIdle(): Promise<void> {
+    if (this.#isClosingIdle) return;
+    this.#isClosingIdle = true;
+    for (const shard of [...this.#open]) {
+      if (!shard.isIdle || shard.isShrinking || shard.closesAtMs > performance.now()) continue;
       void shard.evict();
+      await Bun.sleep(CLOSE_PAUSE_MS);
     }
+    this.#isClosingIdle = false;
   }
 
   close(): void {
@@ -114,12 +122,12 @@ export class OpenShards {
   }
 }
 
-/** Whether unreferenced chunks are waiting for their grace period to end. */
-function hasLoose(shard: ClosableShard): boolean {
+/** An unreadable shard may have unreferenced chunks of any age. */
+function oldestLooseMsOf(shard: ClosableShard): number {
   try {
-    return (shard.looseChunks(0, 1) as Uint8Array[]).length > 0;
+    return shard.oldestLooseMs;
   } catch {
-    return true;
+    return Number.NEGATIVE_INFINITY;
   }
 }
 
@@ -131,7 +139,7 @@ const EMPTY: ShardTotals = {
   isHeld: false,
 };
 
-export class LazyShard implements Shard {
+export class LazyShard implements EngineShard {
   readonly #shards: OpenShards;
   readonly #make: () => ClosableShard;
   readonly #onFirst: (shard: LazyShard, recoveredSeq: number) => void;
@@ -142,9 +150,13 @@ export class LazyShard implements Shard {
   #ended = false;
   /** Calls in flight. */
   #users = 0;
-  /** performance.now() of its last use. */
-  usedMs = 0;
-  #hasLoose = false;
+  /** The performance.now() at which the shard is closed, unless it is used again. */
+  closesAtMs = 0;
+  /** ClosableShard.oldestLooseMs at the last close. */
+  #oldestLooseMs = Number.POSITIVE_INFINITY;
+  /** The sequence number of the newest delta at the last close. */
+  #closedSeq: number | null = null;
+  readonly #chunkWatchers = new Set<ChunkWatcher>();
   #rewriteGainBytes = 0;
   /** What it returns while it is closed, without being reopened. */
   #totals: ShardTotals | null = null;
@@ -189,6 +201,11 @@ export class LazyShard implements Shard {
   get isOpen(): boolean {
     return this.#shard !== null;
   }
+
+  get isAtRest(): boolean {
+    return this.#shard === null && this.#oldestLooseMs === Number.POSITIVE_INFINITY;
+  }
+
   /** Pending while the shard closes. */
   get closing(): Promise<void> | null {
     return this.#closing;
@@ -221,7 +238,8 @@ export class LazyShard implements Shard {
     const shard = this.#shard;
     if (shard === null) return this.#closing ?? Promise.resolve();
     this.#shard = null;
-    this.#hasLoose = hasLoose(shard);
+    this.#oldestLooseMs = oldestLooseMsOf(shard);
+    this.#closedSeq = (shard.state() as ShardState).seq;
     this.#rewriteGainBytes = shard.rewriteGainBytes;
     this.#totals = shard.totals();
     this.#closing = shard
@@ -237,13 +255,28 @@ export class LazyShard implements Shard {
   /** Closes the shard permanently, after the work in flight. */
   async end(): Promise<void> {
     this.#ended = true;
+    this.#tellWatchers("lostTrack");
     await this.evict();
   }
 
-  #use<T>(work: (shard: ClosableShard) => MaybePromise<T>): MaybePromise<T> {
+  watchChunks(watcher: ChunkWatcher): () => void {
+    this.#chunkWatchers.add(watcher);
+    return () => void this.#chunkWatchers.delete(watcher);
+  }
+
+  #tellWatchers(event: Exclude<keyof ChunkWatcher, "added">): void {
+    for (const watcher of this.#chunkWatchers) watcher[event]();
+  }
+
+  /** A use by the node's own work. Such a shard gives up its slot before those that clients use. */
+  #inBackground<T>(work: (shard: ClosableShard) => MaybePromise<T>): MaybePromise<T> {
+    return this.#use(work, BACKGROUND_IDLE_MS);
+  }
+
+  #use<T>(work: (shard: ClosableShard) => MaybePromise<T>, idleMs = IDLE_MS): MaybePromise<T> {
     const shard = this.#shard ?? this.#open();
-    if (shard instanceof Promise) return shard.then(() => this.#use(work));
-    this.usedMs = performance.now();
+    if (shard instanceof Promise) return shard.then(() => this.#use(work, idleMs));
+    this.closesAtMs = Math.max(this.closesAtMs, performance.now() + idleMs);
     const result = work(shard);
     if (!(result instanceof Promise)) return result;
     this.#users++;
@@ -264,9 +297,15 @@ export class LazyShard implements Shard {
     const shard = tenantQueue === null ? this.#make() : tenantQueue.run(this.#make);
     this.#shard = shard;
     this.#shards.added(this);
+    const { recoveredSeq } = shard.state() as ShardState;
+    // Opening can replay deltas that another node has logged.
+    if (this.#closedSeq !== null && this.#closedSeq !== recoveredSeq) this.#tellWatchers("lostTrack");
+    this.#tellWatchers("opened");
     if (this.#recoveredSeq === null) {
-      this.#recoveredSeq = (shard.state() as ShardState).recoveredSeq;
-      this.#onFirst(this, this.#recoveredSeq);
+      this.#recoveredSeq = recoveredSeq;
+      this.#onFirst(this, recoveredSeq);
+      // The callback's reads are not a client's use.
+      this.closesAtMs = 0;
     }
     return shard;
   }
@@ -293,6 +332,7 @@ export class LazyShard implements Shard {
     return this.#use((shard) => shard.inSnapshot(id, read));
   }
   commit(request: CommitRequest): Promise<CommitOutcome> {
+    if (request.delta.puts.some(({ chunks }) => chunks.length > 0)) return this.#commitChunks(request);
     // For an open shard this returns the shard's own promise, so a commit has no extra wait.
     try {
       return Promise.resolve(this.#use((shard) => shard.commit(request)));
@@ -300,16 +340,39 @@ export class LazyShard implements Shard {
       return Promise.reject(error);
     }
   }
+  async #commitChunks(request: CommitRequest): Promise<CommitOutcome> {
+    const announce = (): void => {
+      for (const watcher of this.#chunkWatchers) for (const { chunks } of request.delta.puts) watcher.added(chunks);
+    };
+    const onApplied = (isReplay: boolean): void => {
+      announce();
+      // A replay adds no row, even if it lists other chunks than the first delta with its id.
+      if (isReplay) this.#tellWatchers("changed");
+      request.onApplied?.(isReplay);
+    };
+    try {
+      return await this.#use((shard) => shard.commit({ ...request, onApplied }));
+    } catch (error) {
+      // After a disk error it is unknown whether the delta's rows exist.
+      announce();
+      this.#tellWatchers("changed");
+      throw error;
+    }
+  }
   /** Applies other nodes' entries from the shared log. */
   async follow(): Promise<void> {
-    while (await this.#use((shard) => shard.follow())) await new Promise((resolve) => setImmediate(resolve));
+    const applyBatch = (shard: ClosableShard): boolean => {
+      this.#tellWatchers("lostTrack");
+      return shard.follow();
+    };
+    while (await this.#use(applyBatch)) await new Promise((resolve) => setImmediate(resolve));
   }
   /** Copies the database into a new file. @returns the sequence number of its last delta @throws NodeError */
   async copyTo(path: string): Promise<number> {
-    return await this.#use((shard) => shard.copyTo(path));
+    return await this.#inBackground((shard) => shard.copyTo(path));
   }
   fileBytes(): MaybePromise<number> {
-    return this.#use((shard) => shard.fileBytes());
+    return this.#inBackground((shard) => shard.fileBytes());
   }
   async sync(): Promise<number> {
     return await this.#use((shard) => shard.sync());
@@ -341,57 +404,57 @@ export class LazyShard implements Shard {
   }
   /** Like chunkSums, it does not count as a use: each scrape of the metrics asks all shards, and none would ever be idle. */
   usage(): MaybePromise<ShardUsage> {
-    return this.#shard?.usage() ?? this.#totals?.usage ?? this.#use((shard) => shard.usage());
+    return this.#shard?.usage() ?? this.#totals?.usage ?? this.#inBackground((shard) => shard.usage());
   }
   keptBytes(): MaybePromise<number> {
-    return this.#shard?.keptBytes() ?? this.#totals?.keptBytes ?? this.#use((shard) => shard.keptBytes());
+    return this.#shard?.keptBytes() ?? this.#totals?.keptBytes ?? this.#inBackground((shard) => shard.keptBytes());
   }
   growth(delta: Delta): ReturnType<Shard["growth"]> {
     return this.#use((shard) => shard.growth(delta));
   }
   historyUsage(): ReturnType<Shard["historyUsage"]> {
-    return this.#use((shard) => shard.historyUsage());
+    return this.#inBackground((shard) => shard.historyUsage());
   }
   newChunks(puts: Delta["puts"]): MaybePromise<NewChunks> {
     return this.#use((shard) => shard.newChunks(puts));
   }
   holdsChunk(id: Uint8Array, graceMs: number): MaybePromise<boolean> {
-    return this.#use((shard) => shard.holdsChunk(id, graceMs));
+    return this.#inBackground((shard) => shard.holdsChunk(id, graceMs));
   }
   referencedChunks(part: number, after?: Uint8Array): MaybePromise<Uint8Array[]> {
-    return this.#use((shard) => shard.referencedChunks(part, after));
+    return this.#inBackground((shard) => shard.referencedChunks(part, after));
   }
   chunkSums(): MaybePromise<ChunkSums> {
-    return this.#shard?.chunkSums() ?? this.#totals?.sums ?? this.#use((shard) => shard.chunkSums());
+    return this.#shard?.chunkSums() ?? this.#totals?.sums ?? this.#inBackground((shard) => shard.chunkSums());
   }
   chunkRows(ids: readonly Uint8Array[]): ReturnType<Shard["chunkRows"]> {
-    return this.#use((shard) => shard.chunkRows(ids));
+    return this.#inBackground((shard) => shard.chunkRows(ids));
   }
   chunkRange(after: Uint8Array, until: Uint8Array | null, limit: number): ReturnType<Shard["chunkRange"]> {
-    return this.#use((shard) => shard.chunkRange(after, until, limit));
+    return this.#inBackground((shard) => shard.chunkRange(after, until, limit));
   }
   searchUnsized(): MaybePromise<Uint8Array[]> {
-    return this.#use((shard) => shard.searchUnsized());
+    return this.#inBackground((shard) => shard.searchUnsized());
   }
   async correctChunks(corrections: readonly ChunkSize[]): Promise<void> {
-    await this.#use((shard) => shard.correctChunks(corrections));
+    await this.#inBackground((shard) => shard.correctChunks(corrections).finally(() => this.#tellWatchers("changed")));
   }
   chunkCount(): MaybePromise<number> {
-    return this.#use((shard) => shard.chunkCount());
+    return this.#inBackground((shard) => shard.chunkCount());
   }
-  /** A shard that had none when it closed is not reopened. */
+  /** Every collection asks all shards, so only one with such chunks is opened, or kept open. */
   looseChunks(graceMs: number, limit: number): MaybePromise<Uint8Array[]> {
-    if (this.#shard === null && !this.#hasLoose) return [];
-    return this.#use((shard) => shard.looseChunks(graceMs, limit));
+    const oldestMs = this.#shard === null ? this.#oldestLooseMs : oldestLooseMsOf(this.#shard);
+    return oldestMs > Date.now() - graceMs ? [] : this.#inBackground((shard) => shard.looseChunks(graceMs, limit));
   }
   async forgetChunks(ids: readonly Uint8Array[]): Promise<void> {
-    await this.#use((shard) => shard.forgetChunks(ids));
+    await this.#inBackground((shard) => shard.forgetChunks(ids).finally(() => this.#tellWatchers("changed")));
   }
   async forgetSession(session: Uint8Array): Promise<void> {
-    await this.#use((shard) => shard.forgetSession(session));
+    await this.#inBackground((shard) => shard.forgetSession(session));
   }
   scrub(from: ScrubPosition | null): ReturnType<Shard["scrub"]> {
-    return this.#use((shard) => shard.scrub(from));
+    return this.#inBackground((shard) => shard.scrub(from));
   }
   async *verify(onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
     const lines = await this.#use((shard) => shard.verify(onChunk));

@@ -3,7 +3,8 @@
  *
  *   sizing    Chunks that an earlier release has committed have no size. One listing of the store finds them all. It resumes at the
  *             first chunk without a size, because the shards log each correction. Until it ends, the usage is unknown.
- *   recount   After each sweep, the shards' rows are compared, to find chunks that count twice or not at all. It lists nothing.
+ *   recount   After each sweep, the shards' rows are compared, to find chunks that count twice or not at all. It lists nothing,
+ *             and skips an unchanged shard in which the last recount found nothing to compare.
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
@@ -12,11 +13,14 @@ import { messageOf } from "#common/message-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "#node/chunks/listing.ts";
-import type { ChunkRow, Shard } from "#node/metadata/engine.ts";
-import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { ChunkIndex } from "#node/tenant/references/chunk-index.ts";
 
 /** Chunks that are looked up together, because there may be thousands of namespaces, most of them closed. */
 const PAGE_CHUNKS = 16_384;
+/** Rows that a recount reads between two turns of the event loop: a few milliseconds. */
+const STEP_ROWS = 1_024;
 /** If the shards' searches find no more chunks without a size than this, asking for each takes fewer requests than a listing. */
 const ASKED_MAX = 8;
 /** Writes wait for the sizing at most this long, once. A small tenant's quota thus holds without a gap. */
@@ -30,6 +34,7 @@ export type KnownSizes = ReadonlyMap<string, number | null>;
 interface RecountParts {
   readonly chunks: Pick<ChunkStore, "listPart" | "storedBytes" | "extraBytes">;
   readonly shards: () => Promise<Shard[]>;
+  readonly index: ChunkIndex;
   /** Corrects these chunks' rows in all shards. */
   readonly check: (sizes: KnownSizes) => Promise<void>;
   readonly stop: AbortSignal;
@@ -51,6 +56,8 @@ export class ChunkRecount {
   #sizing: Promise<void> | null = null;
   /** undefined before the first sizing, and null once writes wait no longer. */
   #writesWait: Promise<void> | null | undefined;
+  /** Shards that counted all their chunks and shared none, with their ChunkIndex.versionOf at that time. */
+  readonly #selfContained = new WeakMap<Shard, number>();
   #isRunning = false;
   #isWanted = false;
   /** The message of the last failure since a recount succeeded. */
@@ -169,45 +176,48 @@ export class ChunkRecount {
   }
 
   async #recount(): Promise<void> {
+    const { index, shards } = this.#parts;
     await this.#size();
-    for (let after: Uint8Array | null = new Uint8Array(); after !== null; ) {
-      const { rows, last }: Page = await this.#page(after);
-      const [wrong, lost]: [Map<string, null>, Uint8Array[]] = [new Map(), []];
-      for (const [name, own] of Map.groupBy(rows, (row) => row.name)) {
-        const live = own.filter(({ isReferenced }) => isReferenced);
-        // An upload may have repaired it.
-        if (live.some(({ bytes }) => bytes === 0)) lost.push(chunkIdOf(name));
-        else if (live.length > 0 && own.filter(({ isCounted }) => isCounted).length !== 1) wrong.set(name, null);
-      }
-      if (wrong.size + lost.length > 0) await this.#parts.check(new Map([...wrong, ...(await this.#ask(lost))]));
-      after = last === null ? null : chunkIdOf(last);
+    await index.refresh();
+    const compared = new Set<Shard>();
+    const doubtful = new Map<string, number | null>();
+    for (const shard of await shards()) {
+      const version = index.versionOf(shard);
+      if (version === undefined || version === this.#selfContained.get(shard)) continue;
+      if (await this.#recountShard(shard, compared, doubtful)) this.#selfContained.set(shard, version);
+      compared.add(shard);
     }
+    if (doubtful.size > 0) await this.#parts.check(doubtful);
     this.#lastFailure = null;
   }
 
-  /** The rows of all shards from behind `after` up to `last`; null: to the end. */
-  async #page(after: Uint8Array): Promise<Page> {
-    let rows: NamedRow[] = [];
-    let last: string | null = null;
-    for (const shard of await this.#parts.shards()) {
-      this.#parts.stop.throwIfAborted();
-      const until: Uint8Array | null = last === null ? null : chunkIdOf(last);
-      for (const row of await unlessUnreadable(() => shard.chunkRange(after, until, PAGE_CHUNKS)))
-        rows.push({ ...row, name: chunkName(row.id) });
-      if (rows.length < PAGE_CHUNKS) continue;
-      const names = rows.map(({ name }) => name).sort();
-      const end = names[PAGE_CHUNKS - 1] ?? "";
-      rows = rows.filter(({ name }) => name <= end);
-      last = end;
+  /**
+   * Adds the shard's chunks that need a check to `doubtful`, and checks them whenever they fill a page. Chunks that it shares with a
+   * shard in `compared` have been added already. @returns whether the shard counts all its chunks, and shares none
+   */
+  async #recountShard(shard: Shard, compared: ReadonlySet<Shard>, doubtful: Map<string, number | null>): Promise<boolean> {
+    const { index, check, chunks, stop } = this.#parts;
+    let isSelfContained = true;
+    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined; ) {
+      stop.throwIfAborted();
+      const from: Uint8Array = after;
+      const rows = await unlessUnreadable(() => shard.chunkRange(from, null, STEP_ROWS));
+      for (const { id, bytes, isReferenced, isCounted } of rows) {
+        const isLost = isReferenced && bytes === 0;
+        if (!isLost && (isCounted || !isReferenced) && !index.mayBeShared(id, shard)) continue;
+        isSelfContained = false;
+        stop.throwIfAborted();
+        // An upload may have repaired a lost chunk.
+        if (isLost) doubtful.set(chunkName(id), (await chunks.storedBytes(id)) ?? 0);
+        else if (!index.indexedShardsOf(id).some((other) => compared.has(other))) doubtful.getOrInsert(chunkName(id), null);
+      }
+      if (doubtful.size >= PAGE_CHUNKS) {
+        await check(doubtful);
+        doubtful.clear();
+      }
+      after = rows[STEP_ROWS - 1]?.id;
+      await new Promise((resolve) => setImmediate(resolve));
     }
-    return { rows, last };
+    return isSelfContained;
   }
-}
-
-type NamedRow = ChunkRow & { readonly name: string };
-
-interface Page {
-  readonly rows: NamedRow[];
-  /** A chunkName. */
-  readonly last: string | null;
 }

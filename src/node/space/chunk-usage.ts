@@ -25,13 +25,13 @@ import { ChunkRecount, type KnownSizes, unlessUnreadable } from "./chunk-recount
 const PENDING_MAX = 524_288;
 /** Chunks that wait for their check. A recount finds any more. */
 const UNCHECKED_MAX = 65_536;
-/** A check may open every shard, so it waits for more chunks: this long, and this many times as long as the last one took. */
+/** A check may open many shards, so it waits for more chunks: this long, and this many times as long as the last one took. */
 const CHECK_PAUSE_MS = 500;
 const CHECK_PAUSE_FACTOR = 4;
 /** In one entry of a shard's log: 50 KiB, and a few milliseconds. */
 const CORRECTIONS_MAX = 1_024;
 
-type Namespaces = Pick<NamespaceSet, "allShards" | "moving" | "shardCount">;
+type Namespaces = Pick<NamespaceSet, "allShards" | "chunkIndex" | "moving" | "shardCount">;
 type FoundRow = ChunkRow & { readonly shard: Shard };
 
 export class ChunkUsage {
@@ -57,7 +57,14 @@ export class ChunkUsage {
     this.#namespaces = namespaces;
     this.#holds = holds;
     const stop = this.#closing.signal;
-    this.recount = new ChunkRecount({ chunks, stop, onFailure, shards: () => this.#shards(), check: (sizes) => this.#check(sizes) });
+    this.recount = new ChunkRecount({
+      chunks,
+      stop,
+      onFailure,
+      index: namespaces.chunkIndex,
+      shards: () => this.#shards(),
+      check: (sizes) => this.#check(sizes),
+    });
   }
 
   /** The size of the chunks that no shard counts. */
@@ -238,9 +245,9 @@ export class ChunkUsage {
 
   async #rowsOf(ids: readonly Uint8Array[]): Promise<Map<string, FoundRow[]>> {
     const rows: FoundRow[] = [];
-    for (const shard of await this.#shards()) {
+    for await (const { shard, ids: located } of this.#namespaces.chunkIndex.locate(ids)) {
       this.#closing.signal.throwIfAborted();
-      for (const row of await unlessUnreadable(() => shard.chunkRows(ids))) rows.push({ ...row, shard });
+      for (const row of await unlessUnreadable(() => shard.chunkRows(located))) rows.push({ ...row, shard });
     }
     return Map.groupBy(rows, ({ id }) => chunkName(id));
   }

@@ -16,6 +16,7 @@ import type { MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.
 import type { TenantLimits } from "#node/space/limits.ts";
 import { NamespaceSnapshots } from "./namespace-snapshots.ts";
 import type { ChunkHolds } from "./references/chunk-holds.ts";
+import { ChunkIndex } from "./references/chunk-index.ts";
 
 export interface Namespace {
   readonly name: string;
@@ -38,6 +39,8 @@ interface NamespaceSetParts {
 }
 
 export class NamespaceSet {
+  /** Covers the shards of allShards(). */
+  readonly chunkIndex = new ChunkIndex(() => this.#moving);
   readonly #tenant: string;
   readonly #parts: NamespaceSetParts;
   readonly #leaseBudget = new LeaseBudget();
@@ -65,7 +68,9 @@ export class NamespaceSet {
   }
 
   async #openRetired(retired: RetiredShard): Promise<void> {
-    this.#retired.set(retired.id, { ...retired, shard: await this.#engine.open(this.#tenant, retired.id) });
+    const shard = await this.#engine.open(this.#tenant, retired.id);
+    this.#retired.set(retired.id, { ...retired, shard });
+    this.chunkIndex.add(shard);
   }
 
   async #open(name: string): Promise<Namespace> {
@@ -88,6 +93,7 @@ export class NamespaceSet {
       unlinked,
     };
     this.#live.set(name, namespace);
+    this.chunkIndex.add(shard);
     return namespace;
   }
 
@@ -201,6 +207,7 @@ export class NamespaceSet {
     // A corrupt database can be deleted, too.
     const sums = await Promise.try(() => shard.chunkSums()).catch(() => null);
     unlist();
+    this.chunkIndex.remove(shard);
     this.#parts.onDeleted(sums?.countedBytes ?? 0);
     const count = await Promise.try(() => shard.chunkCount()).catch(() => 0);
     await this.#engine.delete(this.#tenant, id);
@@ -211,12 +218,13 @@ export class NamespaceSet {
   async retire(name: string, keepSeconds: number): Promise<void> {
     await this.#serialize(async () => {
       const ns = this.#requireName(name);
-      const { leases, snapshots } = this.get(ns);
+      const { shard, leases, snapshots } = this.get(ns);
       if (this.#retired.size >= RETIRED_MAX)
         throw new NodeError("bad_request", `${RETIRED_MAX} deleted namespaces are kept, which is the limit; delete this one permanently`);
       await snapshots.unlessHeld(async () => {
         await leases.exclusive.recallAll();
         this.#live.delete(ns);
+        this.chunkIndex.remove(shard);
         await this.#move(
           this.#engine.retire(this.#tenant, ns, Math.ceil(Date.now() / 1_000) + keepSeconds).then((retired) => this.#openRetired(retired)),
         );
@@ -233,6 +241,7 @@ export class NamespaceSet {
       if (this.#live.has(retired.namespace) || this.#byName(name) !== null)
         throw new NodeError("exists", `there is a new namespace ${name}: delete or rename that one first`);
       this.#retired.delete(retired.id);
+      this.chunkIndex.remove(retired.shard);
       await this.#move(this.#engine.revive(this.#tenant, retired).then(() => this.#open(retired.namespace)));
     });
   }

@@ -27,6 +27,7 @@ import { TenantUsage } from "#node/space/tenant-usage.ts";
 import { CommitPath, type Committer } from "./commit-path.ts";
 import { type Namespace, NamespaceSet } from "./namespace-set.ts";
 import { ChunkHolds } from "./references/chunk-holds.ts";
+import type { ChunkIndex } from "./references/chunk-index.ts";
 import { ChunkReferences, type UploadBound } from "./references/chunk-references.ts";
 import type { ReplacedChunks } from "./references/replaced-chunks.ts";
 
@@ -129,6 +130,7 @@ export class Tenant {
   /** Ends its background work, and closes its store. */
   close(): void {
     this.chunkUsage.close();
+    this.chunkIndex.close();
     this.chunks.close();
   }
 
@@ -233,6 +235,10 @@ export class Tenant {
   }
 
   // Chunks
+
+  get chunkIndex(): ChunkIndex {
+    return this.#namespaces.chunkIndex;
+  }
 
   get replaced(): ReplacedChunks {
     return this.#references.replaced;

@@ -4,7 +4,7 @@
  */
 import { NodeError } from "#common/protocol/errors.ts";
 import type { RenamedNamespaces } from "#common/protocol/messages.ts";
-import type { MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
+import type { EngineShard, MetadataEngine, RetiredShard } from "#node/metadata/engine.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
@@ -65,7 +65,7 @@ export class KeepingEngine implements MetadataEngine {
   }
 
   /** @throws NodeError "exists" for a retained name. `kiseki namespace create` gives the new namespace another original name. */
-  async open(tenant: string, name: string): Promise<Shard> {
+  async open(tenant: string, name: string): Promise<EngineShard> {
     if (this.#kept.has(ID_PREFIX + name)) throw new NodeError("exists", `a deleted namespace ${name} is still kept`);
     return await this.#engine.open(tenant, this.#kept.get(name)?.namespace ?? name);
   }

@@ -112,7 +112,7 @@ export interface Statements {
   setRefs: Statement<unknown, [Blob, number]>;
   countRefs: Statement<{ count: number }, [number]>;
   liveRefs: Statement<{ id: Blob }, [Blob, Blob, number]>;
-  looseRefs: Statement<{ id: Blob }, [number, number]>;
+  looseRefs: Statement<{ id: Blob; since: number }, [number, number]>;
   forgetRef: Statement<unknown, [Blob]>;
   allDrops: Statement<{ prefix: Blob }, []>;
   firstDrop: Statement<DropRow, []>;
@@ -239,7 +239,7 @@ export function prepareStatements(db: Database): Statements {
     setRefs: db.prepare("INSERT OR REPLACE INTO chunk_refs(id, refs, since) VALUES(?, ?, 0)"),
     countRefs: db.prepare("SELECT count(*) AS count FROM (SELECT 1 FROM chunk_refs LIMIT ?)"),
     liveRefs: db.prepare("SELECT id FROM chunk_refs WHERE id > ? AND id <= ? AND refs > 0 ORDER BY id LIMIT ?"),
-    looseRefs: db.prepare("SELECT id FROM chunk_refs WHERE refs = 0 AND since <= ? ORDER BY since LIMIT ?"),
+    looseRefs: db.prepare("SELECT id, since FROM chunk_refs WHERE refs = 0 AND since <= ? ORDER BY since LIMIT ?"),
     forgetRef: db.prepare("DELETE FROM chunk_refs WHERE id = ? AND refs = 0"),
     allDrops: db.prepare("SELECT prefix FROM drops"),
     firstDrop: db.prepare("SELECT prefix, timeMs, done FROM drops LIMIT 1"),

@@ -112,11 +112,10 @@ export class ChunkReferences {
   async references(ids: readonly Uint8Array[], graceMs: number, except?: Shard): Promise<{ referenced: Set<string>; recent: Set<string> }> {
     const referenced = new Set<string>();
     const recent = new Set<string>();
-    const names = ids.map(chunkName);
     let lookups = 0;
-    const lookUpIn = async (shard: Shard): Promise<void> => {
-      for (const [i, id] of ids.entries()) {
-        const name = names[i] as string;
+    const lookUpIn = async (shard: Shard, located: readonly Uint8Array[]): Promise<void> => {
+      for (const id of located) {
+        const name = chunkName(id);
         if (referenced.has(name)) continue;
         if (++lookups % STEP_LOOKUPS === 0) await new Promise((resolve) => setImmediate(resolve));
         if (!(await shard.holdsChunk(id, graceMs))) continue;
@@ -124,9 +123,9 @@ export class ChunkReferences {
         if (await shard.holdsChunk(id, 0)) referenced.add(name);
       }
     };
-    for (const shard of await this.#allShards()) {
+    for await (const { shard, ids: located } of this.#namespaces.chunkIndex.locate(ids)) {
       try {
-        if (shard !== except) await lookUpIn(shard);
+        if (shard !== except) await lookUpIn(shard, located);
       } catch (error) {
         if ((await this.#allShards()).includes(shard)) throw error;
         // Its namespace was deleted, or has moved to a shard that this loop does not know.
