@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { hkdfSync } from "node:crypto";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
-import { GenerationCache } from "./generation-cache.ts";
+import { GenerationCache, SharedCapacity } from "./generation-cache.ts";
 import { HmacSha256, hkdfExpand32, hkdfExtract } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { KeyRing } from "./key-ring.ts";
@@ -121,4 +121,12 @@ test("GenerationCache keeps recently used entries, and never more than twice its
   expect(cache.get(0)).toBe("v0");
   expect(cache.get(999)).toBe("v999");
   expect(cache.get(500)).toBeUndefined();
+});
+
+test.each([10, 100])("%d caches that share a capacity hold at most twice that capacity together", (count) => {
+  const capacity = new SharedCapacity(50);
+  const caches = Array.from({ length: count }, () => new GenerationCache<number, number>(capacity));
+  for (const cache of caches) for (let i = 0; i < 40; i++) cache.set(i, i);
+  expect(caches.reduce((sum, { size }) => sum + size, 0)).toBe(100);
+  expect([caches[0].get(0), caches[count - 1].get(0)]).toEqual([undefined, 0]);
 });

@@ -5,15 +5,15 @@ import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
 import { FIRST_EPOCH, KeyLabel, type KeyLabelName, namespaceInfo } from "./epoch-keys.ts";
 import { FILE_ID_BYTES, type FileId } from "./file-id.ts";
-import { GenerationCache } from "./generation-cache.ts";
+import { GenerationCache, SharedCapacity } from "./generation-cache.ts";
 import type { SealedGrant } from "./grant-keys.ts";
 import { HmacSha256 } from "./hmac.ts";
 
 /**
- * Capacity of the record key cache of each namespace and epoch, which holds up to twice this many keys of about 150 bytes. A hit costs 0.02
+ * Capacity of the record key caches of all namespaces and epochs, which hold up to twice this many keys of about 150 bytes. A hit costs 0.02
  * us and a miss (HKDF-Expand) 0.4 us, so it only needs to cover the inodes in use.
  */
-const RECORD_KEYS_KEPT = 8_192;
+const RECORD_KEYS_KEPT = new SharedCapacity(8_192);
 /** Record format version; in the key's info by its label, in the sealed bytes and in the AAD. */
 export const RECORD_VERSION = 2;
 

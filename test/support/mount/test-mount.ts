@@ -25,8 +25,8 @@ const MORE_OPTIONS = process.env.KISEKI_TEST_MOUNT_OPTIONS === undefined ? [] : 
 export interface TestMountOptions {
   /** Default: t. */
   tenant?: string;
-  /** Default: default. */
-  namespace?: string;
+  /** Default: default. null: all namespaces. */
+  namespace?: string | null;
   /** More arguments of kiseki mount, such as ["-o", "allow_other"]. */
   args?: string[];
   env?: Record<string, string>;
@@ -68,8 +68,7 @@ export class TestMount implements AsyncDisposable {
       node.addr,
       "--tenant",
       tenant,
-      "--namespace",
-      options.namespace ?? "default",
+      ...(options.namespace === null ? [] : ["--namespace", options.namespace ?? "default"]),
       "--credentials",
       credentials,
     ];

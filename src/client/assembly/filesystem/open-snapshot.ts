@@ -22,7 +22,7 @@ interface MountParts {
 export function openSnapshot(
   { client, calls, tools, log }: MountParts,
   address: string,
-  options: Pick<NamespaceOptions, "index" | "inodesMax" | "evictedMax" | "isImmutable">,
+  options: Pick<NamespaceOptions, "index" | "budget" | "isImmutable">,
 ): Volume {
   const snapshotCalls = new SnapshotNodeCalls(calls);
   const keys = client.keys.namespace(namespaceOf(address));

@@ -2,6 +2,7 @@
 
 import { NamespaceRebaser } from "#client/fs/conflicts/namespace-rebaser.ts";
 import { FileHolds } from "#client/fs/inodes/file-holds.ts";
+import { InodeBudget } from "#client/fs/inodes/inode-budget.ts";
 import { NamespaceCache } from "#client/fs/inodes/namespace.ts";
 import { openRoot } from "#client/fs/inodes/open-namespace.ts";
 import { Losses } from "#client/fs/journal/losses.ts";
@@ -26,12 +27,6 @@ import type { FilesystemJob } from "./filesystem-job.ts";
 import { openSnapshot, requireRoot } from "./open-snapshot.ts";
 import type { EarlyState } from "./volume-hooks.ts";
 
-/** Inodes kept in memory (some 1 KiB each). */
-const INODES_MAX = 65_536;
-
-/** The same for each snapshot under .kiseki/snapshots. */
-const BROWSED_INODES_MAX = 16_384;
-
 /** How this process relates to earlier ones of its mount. */
 export interface Inheritance {
   readonly isFirstProcess: boolean;
@@ -49,6 +44,7 @@ export class VolumeSet {
   readonly #client: Client;
   readonly #state: EarlyState;
   readonly #isFirstProcess: boolean;
+  readonly #budget: InodeBudget;
   readonly #holds: FileHolds;
   readonly #tools: VolumeTools;
   /** Volumes of snapshots, wherever the mount shows them. */
@@ -60,6 +56,7 @@ export class VolumeSet {
     const { volumes, journal, kept } = state;
     const { store, node, policy } = client;
     this.#job = job;
+    this.#budget = new InodeBudget(job.evictedMax);
     this.#client = client;
     this.#state = state;
     this.#isFirstProcess = isFirstProcess;
@@ -142,8 +139,7 @@ export class VolumeSet {
       listener: this.#tools.prefetcher,
       index,
       metaTtlMs: this.#client.settings.metaTtlMs,
-      inodesMax: INODES_MAX,
-      evictedMax: this.#job.evictedMax,
+      budget: this.#budget,
       log,
       writes: {
         buffersChanges: config.buffersChanges ?? true,
@@ -157,18 +153,17 @@ export class VolumeSet {
   }
 
   async #mountSnapshot(address: string, index: number): Promise<Volume> {
-    const volume = this.#addSnapshot(address, index, INODES_MAX);
+    const volume = this.#addSnapshot(address, index);
     this.#state.volumes.set(address, volume);
     // A later process must be able to unmount a snapshot that was deleted.
     if (this.#isFirstProcess) await requireRoot(volume);
     return volume;
   }
 
-  #addSnapshot(address: string, index: number, inodesMax: number, shown = index): Volume {
+  #addSnapshot(address: string, index: number, shown = index): Volume {
     const volume = openSnapshot({ client: this.#client, calls: this.calls, tools: this.#tools, log: this.#job.log }, address, {
       index,
-      inodesMax,
-      evictedMax: this.#job.evictedMax,
+      budget: this.#budget,
       isImmutable: this.#job.config.snapshot !== null,
     });
     this.#state.kept?.namespaceOpened(address, index, shown);
@@ -183,7 +178,7 @@ export class VolumeSet {
       const list = () => listSnapshots(this.#client.node, ns).catch((error) => Promise.reject(toFsError(error, "snapshotList")));
       return await (known === null ? list() : withOutageFallback(this.calls.outage, list, () => known));
     },
-    open: (address, index, shown) => this.#addSnapshot(address, index, BROWSED_INODES_MAX, shown),
+    open: (address, index, shown) => this.#addSnapshot(address, index, shown),
   };
 
   /** Applies to the volumes that are opened later, too. */

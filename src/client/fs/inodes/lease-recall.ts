@@ -141,7 +141,6 @@ export class LeaseRecall {
       if (inode.openCount > 0 && inode.isDirectory) this.#cache.invalidate(inode);
       if (inode.openCount > 0 && inode.isRegular && !inode.isOrphan) void this.#revalidatePages(inode);
     }
-    this.#endUnreleased();
     this.#cache.kernel?.endAllNames();
   }
 
@@ -149,10 +148,6 @@ export class LeaseRecall {
   async #revalidatePages(inode: Inode): Promise<void> {
     const fetched = await this.#cache.fetch(inode.number).catch(() => null);
     if (fetched === null || fetched.isShared) this.#cache.invalidate(inode);
-  }
-
-  #endUnreleased(): void {
-    for (const number of this.#table.unreleased) this.#cache.kernel?.endLeasedAttributes?.(this.#cache.mountIno(number));
   }
 
   /**
@@ -172,7 +167,6 @@ export class LeaseRecall {
   async wipe(): Promise<void> {
     this.#cache.shard.recalledAll();
     this.#removed.clear();
-    this.#endUnreleased();
     const waits: Promise<void>[] = [];
     for (const inode of this.#table.values()) {
       if (this.#cache.kernel !== null) {

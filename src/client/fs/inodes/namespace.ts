@@ -6,7 +6,7 @@
  * open(), which revalidates. An inode without a lease is fetched on every use.
  *
  *   inode.ts, dirty-state.ts                one inode, and its part that only this mount has
- *   inode-table.ts                          the bounded table of inodes
+ *   inode-table.ts, inode-budget.ts         the table of inodes, and the limits on all tables of a mount
  *   file-holds.ts, removed-inodes.ts        keep inodes usable after another mount deletes them
  *   directory-cache.ts                      lookup and listing
  *   directory.ts, listing-credit.ts         a directory's cached entries, and the limit on listings for lookups
@@ -43,6 +43,7 @@ import { type ShardCache, ShardClient } from "../shard/shard-client.ts";
 import { DirectoryCache, type DirectoryUse } from "./directory-cache.ts";
 import type { FileHolds } from "./file-holds.ts";
 import { Inode } from "./inode.ts";
+import type { InodeBudget } from "./inode-budget.ts";
 import { InodeTable } from "./inode-table.ts";
 import { LeaseRecall } from "./lease-recall.ts";
 import { LongWaits } from "./long-waits.ts";
@@ -66,10 +67,8 @@ export interface DirectoryListener {
 export interface NamespaceOptions {
   index: number;
   metaTtlMs: number;
-  /** Inodes kept in memory (some 700 bytes each). */
-  inodesMax: number;
-  /** Evicted inodes whose identity is remembered. Default: enough for those that a kernel still references. */
-  evictedMax?: number | undefined;
+  /** Shared by all namespaces of the mount. */
+  budget: InodeBudget;
   /** The namespace is all of a snapshot mount, whose kernel keeps what it is told until a wipe. */
   isImmutable?: boolean;
   /** A snapshot's address. Default: the namespace of the keys. */
@@ -123,7 +122,7 @@ export class NamespaceCache {
     this.#metaTtlMs = options.metaTtlMs;
     const release = (numbers: number[]): void => void this.leases.release(numbers);
     const shared = { notes: options.notes ?? null, isPosix: () => this.order.isPosix };
-    this.#inodes = new InodeTable(keys.namespace, options.inodesMax, shared, release, options.evictedMax);
+    this.#inodes = new InodeTable(keys.namespace, options.budget, shared, release);
     const cache: ShardCache | undefined = writes && {
       host: new WriteBehindHooks(this, this.#inodes),
       rebaser: writes.rebaserOf(this),
@@ -210,9 +209,7 @@ export class NamespaceCache {
 
   /** The cached inode, however old. */
   peek(number: number): Inode | undefined {
-    const inode = this.#inodes.get(number);
-    inode?.markReferenced();
-    return inode;
+    return this.#inodes.use(number);
   }
 
   /** The inode, at most meta_ttl_ms old. Throws ESTALE when there is none. */

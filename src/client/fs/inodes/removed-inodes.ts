@@ -3,22 +3,21 @@
  * descriptor, or in a path walk that began earlier. As on a local filesystem, it keeps its attributes, and a directory is empty.
  */
 
+import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 import { isStale } from "../posix/errno.ts";
 import type { Inode } from "./inode.ts";
 
-/** Some 1 KiB each. Beyond this the oldest is forgotten, and its users get ESTALE. */
-const REMOVED_MAX = 4_096;
+/** For all namespaces, some 1 KiB each; up to twice as many are held. The users of an older one get ESTALE. */
+const REMOVED_KEPT = new SharedCapacity(4_096);
 
 export class RemovedInodes {
-  readonly #inodes = new Map<number, Inode>();
+  readonly #inodes = new GenerationCache<number, Inode>(REMOVED_KEPT);
 
   /** The node no longer has the inode. */
   add(inode: Inode): void {
     if (inode.isRegular || inode.isCorrupt) return;
     inode.markOrphan();
     inode.changeRemoved({ ...inode.stored, nlink: 0 });
-    const [oldest] = this.#inodes.keys();
-    if (oldest !== undefined && this.#inodes.size >= REMOVED_MAX) this.#inodes.delete(oldest);
     this.#inodes.set(inode.number, inode);
   }
 

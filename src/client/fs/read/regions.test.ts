@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
 import { FileContent } from "../inodes/file-content.ts";
+import { InodeBudget } from "../inodes/inode-budget.ts";
 import { InodeTable } from "../inodes/inode-table.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import { chunkSource } from "../records/composition.ts";
@@ -21,7 +22,7 @@ for (let at = 0; at < REGION_BYTES; at += CHUNK_MAX_BYTES)
 
 /** A mount's reader with one open file. `onRequest` runs during each request for regions or blocks. */
 function openFile(onRequest = () => {}) {
-  const table = new InodeTable("default", 1, {}, () => {});
+  const table = new InodeTable("default", new InodeBudget(), {}, () => {});
   const { contents } = table.memory;
   const stored = { size: FILE_BYTES, generation: 1, regionGenerations: Array(100).fill(1) };
   const addFile = (number: number, state = {}) => {

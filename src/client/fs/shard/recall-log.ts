@@ -2,15 +2,18 @@
  * Records recent lease recalls. A recall can overtake the response that grants the lease, so a lease is valid only if no recall has arrived
  * since its request.
  */
+import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 
-/** Inodes tracked individually. Beyond this, every lease requested so far counts as recalled. */
-const INODES_MAX = 8_192;
+/** Inodes that all logs together track individually, about 40 bytes each; up to twice as many are held. */
+const INODES_KEPT = new SharedCapacity(32_768);
 
 export class RecallLog {
   #now = 0;
-  /** Everything was recalled at this time. */
+  /** An inode that is not tracked counts as recalled at this time. */
   #floor = 0;
-  readonly #at = new Map<number, number>();
+  readonly #at = new GenerationCache<number, number>(INODES_KEPT, (times) => {
+    for (const time of times) this.#floor = Math.max(this.#floor, time);
+  });
 
   /** A logical time for `allows`. Each recall increments it. */
   get now(): number {
@@ -20,7 +23,6 @@ export class RecallLog {
   add(numbers: readonly number[]): void {
     this.#now++;
     for (const number of numbers) this.#at.set(number, this.#now);
-    if (this.#at.size > INODES_MAX) this.addAll();
   }
 
   addAll(): void {

@@ -4,7 +4,7 @@
  * patch. So do the mounts that share a log.
  */
 
-import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
 import { type ChainEnd, chainOf, PIECE_OVERHEAD_BYTES, sealPiece } from "#client/crypto/record-seal.ts";
 import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
@@ -13,8 +13,8 @@ import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { PlainPut, RegionPatch } from "./change.ts";
 import { SharedRegions } from "./shared-regions.ts";
 
-/** Cached chains, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */
-const CHAINS_KEPT = 1_024;
+/** Chains of all namespaces, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */
+const CHAINS_KEPT = new SharedCapacity(1_024);
 /** A reader decrypts each piece separately, in about 3 us. */
 const PIECES_MAX = 128;
 /** A patch that saves fewer bytes is not worth the longer record. */

@@ -2,13 +2,13 @@
  * The encrypted region records of the files that this mount has lately leased ranges of. A log's record grows by a piece with each flush
  * (record-appends.ts), so the node need only send the pieces that other mounts have added. The whole record is then authenticated as usual.
  */
-import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 import { APPENDED_RECORD_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
 import type { KnownRegion, Put } from "#common/protocol/messages.ts";
 import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 
-/** At up to 64 KiB each. Up to twice as many are held. */
-const FILES_KEPT = 32;
+/** For all namespaces, at up to 64 KiB each. Up to twice as many are held. */
+const FILES_KEPT = new SharedCapacity(128);
 const NOTHING: Uint8Array = new Uint8Array();
 
 interface KeptRegion {

@@ -13,6 +13,7 @@
  * provisional, so the checks of a later batch that builds on it fail, and that batch is rebased too.
  */
 
+import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 import { pushAll } from "#common/arrays.ts";
 import { NodeError, type NodeErrorCode } from "#common/protocol/errors.ts";
 import { COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
@@ -35,8 +36,8 @@ const CHANGE_MAX_BYTES = 128 * 1024;
 const RETRY_MS = 1_000;
 /** The first provisional version. The node's versions start at 1 and never reach 2^52. */
 export const PROVISIONAL_MIN = 2 ** 52;
-/** Real versions that are remembered (about 40 bytes each). A name last changed more batches ago than this is looked up again. */
-const VERSIONS_MAX = 262_144;
+/** Real versions of all namespaces, about 40 bytes each; up to twice as many are held. A name with an older one is looked up again. */
+const VERSIONS_KEPT = new SharedCapacity(131_072);
 
 /** Permanent errors, which a retry cannot fix. */
 const FINAL: ReadonlySet<NodeErrorCode> = new Set<NodeErrorCode>(["bad_request", "not_found", "damaged", "lock_lost", "key_revoked"]);
@@ -88,7 +89,7 @@ export class WriteBehind {
   readonly #journal: DeltaJournal | null;
   readonly #exclusive = new Set<number>();
   readonly #recalls = new RecallLog();
-  readonly #versions = new Map<number, number>();
+  readonly #versions = new GenerationCache<number, number>(VERSIONS_KEPT);
   /** Directories that were created here and merged into another mount's, each with that directory. */
   readonly #merged = new Map<number, number>();
   /** Batches from the journal or from `rebaseAlone` that are waiting to be sent. They precede the open one. */
@@ -497,8 +498,6 @@ export class WriteBehind {
   }
 
   #settle(batch: Batch, seq: number): void {
-    const [first] = this.#versions.keys();
-    if (first !== undefined && this.#versions.size >= VERSIONS_MAX) this.#versions.delete(first);
     this.#versions.set(batch.version, seq);
     this.#journal?.settled(batch, batch.version, seq);
     this.#sending = null;
