@@ -20,6 +20,7 @@ for (const [through, count, env] of [
   ["two mounts", 2, {}],
   ["one mount whose leases are recalled at random", 1, RECALLING],
   ["three mounts whose leases are recalled at random", 3, RECALLING],
+  ["two mounts at the tenant's limit of leases", 2, { KISEKI_DEBUG_LEASES_MAX: "16" }],
 ] as const)
   test(
     `[BUFFER-3] random operations through ${through} behave as on a local filesystem`,

@@ -6,13 +6,14 @@
  *   recall   resolves when the holders have flushed, or their leases have expired
  */
 import { backoffMs } from "#common/async/backoff.ts";
+import { LEASE_INOS_MAX } from "#common/protocol/limits.ts";
 import type { ServiceTime } from "../sessions/service-time.ts";
 
 /**
  * For each session, across namespaces: about 20 MiB of node memory. Beyond it the session gets no write-behind. This is twice a mount's
- * inode cache for a namespace, because a mount returns leases only when it evicts.
+ * inode cache, because a mount returns leases only when it evicts.
  */
-const SESSION_EXCLUSIVE_MAX = 131_072;
+export const SESSION_EXCLUSIVE_MAX = 131_072;
 /** A recalled lease is not granted again for this long. The delay doubles with each recall. */
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 };
 /** After a client reconnects, other sessions wait for its earlier batches if they need the inodes within this time. */
@@ -27,6 +28,8 @@ export interface ExclusiveHolder {
   readonly service: ServiceTime;
   /** With `keepsLeases` the holder flushes its batches and keeps caching the inodes. Never rejects. */
   recall(namespace: string, inos: number[], keepsLeases: boolean): Promise<void>;
+  /** A recall for which no other session waits. */
+  reclaim(namespace: string, inos: number[], keepsLeases: boolean, onAcknowledged?: () => void): Promise<void>;
   /** Its leases from before a reconnect or a restart have ended without a recall. */
   formerLeasesEnded(): void;
 }
@@ -61,6 +64,18 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   /** Whether the session is one of those. */
   mayHaveBatches(holder: Holder): boolean {
     return this.#batching.has(holder) || this.#returning.has(holder);
+  }
+
+  countOf(holder: Holder): number {
+    return this.#held.get(holder)?.size ?? 0;
+  }
+
+  holds(holder: Holder, ino: number): boolean {
+    return this.#holders.get(ino) === holder;
+  }
+
+  isRecalled(ino: number): boolean {
+    return this.#recalls.has(ino);
   }
 
   isOthers(holder: Holder, ino: number): boolean {
@@ -177,17 +192,30 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     await Promise.all(waits);
   }
 
+  /** Ends leases that have no recall yet. No other session wants them, so they can be granted again without backoff. */
+  reclaim(holder: Holder, inos: number[]): Promise<void> {
+    return this.#releaseAfter(holder.reclaim(this.#namespace, inos, true), holder, inos);
+  }
+
+  /** Reclaims the holder's oldest leases. Until it has acknowledged that, further calls find the same ones and do nothing. */
+  reclaimOldest(holder: Holder): void {
+    const oldest = [...(this.#held.get(holder)?.values().take(LEASE_INOS_MAX) ?? [])].filter((ino) => !this.#recalls.has(ino));
+    if (oldest.length > 0) void this.reclaim(holder, oldest);
+  }
+
   #recall(holder: Holder, inos: number[]): Promise<void> {
-    const done = holder.recall(this.#namespace, inos, true).then(() => {
+    for (const ino of inos) if (this.#batching.get(holder)?.has(ino) === true) this.#backOff(ino);
+    return this.#releaseAfter(holder.recall(this.#namespace, inos, true), holder, inos);
+  }
+
+  #releaseAfter(recall: Promise<void>, holder: Holder, inos: readonly number[]): Promise<void> {
+    const done = recall.then(() => {
       for (const ino of inos) {
         this.#recalls.delete(ino);
         this.release(holder, ino);
       }
     });
-    for (const ino of inos) {
-      this.#recalls.set(ino, done);
-      if (this.#batching.get(holder)?.has(ino) === true) this.#backOff(ino);
-    }
+    for (const ino of inos) this.#recalls.set(ino, done);
     return done;
   }
 

@@ -1,5 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
-import { LeaseBudget, NamespaceLeases } from "./leases.ts";
+import { LeaseBudget } from "./lease-budget.ts";
+import { NamespaceLeases } from "./leases.ts";
 
 const INO = 7;
 

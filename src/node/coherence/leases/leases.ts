@@ -5,37 +5,23 @@
  *   touch          a delta has changed the inode: each other holder is recalled once and loses its lease. The writer waits for the
  *                  acknowledgement, or until the lease expires (coherence/sessions/session.ts)
  *   second touch   waits for the same acknowledgement, because until then the holder may serve stale data
+ *   reclaim        recalls old leases near a limit (lease-budget.ts). Only a touch of one of their inodes waits for that
  *
  * exclusive-leases.ts adds write-behind, and range-leases.ts orders buffered writes.
  * change-turns.ts and write-queues.ts order contending commits, by directory and by inode.
  */
 
 import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { type ExclusiveHolder, ExclusiveLeases } from "./exclusive-leases.ts";
-import { type OpenerBudget, Openers } from "./openers.ts";
+import type { Holding, LeaseBudget } from "./lease-budget.ts";
+import { Openers } from "./openers.ts";
 import { type RangeHolder, RangeLeases } from "./range-leases.ts";
 
-/** For each session, across namespaces: about 30 MiB of node memory. */
-const SESSION_LEASES_MAX = 262_144;
+export { LeaseBudget } from "./lease-budget.ts";
 
-/** For each tenant: about 250 MiB. A client without a lease asks the node instead of its cache. */
-const TENANT_LEASES_MAX = 2_097_152;
-
-/** How many leases a tenant has, in all namespaces. */
-export class LeaseBudget {
-  readonly #max: number;
-  used = 0;
-  ranges = 0;
-  readonly openers: OpenerBudget = { entries: 0 };
-
-  constructor(max = TENANT_LEASES_MAX) {
-    this.#max = max;
-  }
-
-  get isSpent(): boolean {
-    return this.used >= this.#max;
-  }
-}
+/** Leases in one reclaim. A change of one of these inodes waits until the mount has invalidated them all, for about 10 ms. */
+const RECLAIMED_AT_ONCE = 1_024;
 
 export interface LeaseHolder {
   /** Leases held, in all namespaces. */
@@ -45,11 +31,28 @@ export interface LeaseHolder {
   readonly usesRanges: boolean;
   /** Resolves on acknowledgement or lease expiry; never rejects. `onAcknowledged` is called only if the holder responds, however late. */
   recall(namespace: string, inos: number[], keepsLeases: boolean, onAcknowledged?: () => void): Promise<void>;
+  /** Bounds a change's wait for a reclaim, as `recall` bounds it by itself. */
+  limitWait(namespace: string, reclaim: Promise<void>): Promise<void>;
 }
 
 interface Pending {
-  holder: LeaseHolder;
-  done: Promise<void>;
+  readonly holder: LeaseHolder;
+  /** False while the holder flushes for a reclaim. It has not been told to invalidate yet, so its batches must not be refused. */
+  isSent: boolean;
+  /** The promise that a change of the inode waits for. */
+  wait(): Promise<void>;
+}
+
+/** The inodes that one session leases, in the order of their latest grants. */
+class HeldInodes extends Set<number> implements Holding {
+  grantedAtMs = 0;
+
+  /** Moves a leased inode to the end. Returns false if it is not leased. */
+  renew(ino: number): boolean {
+    if (!this.delete(ino)) return false;
+    this.add(ino);
+    return true;
+  }
 }
 
 /** A lease stands for an open file, so leases consult ../open-files/. */
@@ -69,9 +72,12 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
   readonly openers: Openers<Holder>;
   readonly #files: OpenFileRules<Holder>;
   readonly namespace: string;
+  /** The leases of all sessions. */
+  size = 0;
+  grantedAtMs = 0;
   readonly #budget: LeaseBudget;
   readonly #holders = new Map<number, Set<Holder>>();
-  readonly #held = new Map<Holder, Set<number>>();
+  readonly #held = new Map<Holder, HeldInodes>();
   readonly #pending = new Map<number, Set<Pending>>();
 
   constructor(namespace: string, budget: LeaseBudget, files: OpenFileRules<Holder>) {
@@ -87,19 +93,27 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
     });
   }
 
+  get holdings(): ReadonlyMap<Holder, Holding> {
+    return this.#held;
+  }
+
   /** False if the session or its tenant is at its lease limit. */
   grant(holder: Holder, ino: number): boolean {
     // The exclusive holder may have newer data than was just read.
     if (this.exclusive.isOthers(holder, ino)) return false;
     if (holder.usesRanges && this.ranges.isContested(holder, ino, false)) return false;
     let held = this.#held.get(holder);
-    if (held?.has(ino)) return true;
-    if (holder.leaseCount >= SESSION_LEASES_MAX || this.#budget.isSpent || !this.#files.mayGrant(ino)) return false;
+    if (held?.renew(ino)) return true;
+    if (!this.#budget.admit(holder) || !this.#files.mayGrant(ino)) return false;
     if (held === undefined) {
-      held = new Set();
+      held = new HeldInodes();
       this.#held.set(holder, held);
+      this.#budget.namespaces.add(this);
     }
     held.add(ino);
+    this.grantedAtMs = performance.now();
+    held.grantedAtMs = this.grantedAtMs;
+    this.size++;
     holder.leaseCount++;
     this.#budget.used++;
     const holders = this.#holders.get(ino);
@@ -131,7 +145,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
   /** The holder has an unacknowledged recall for the inode. */
   isRecalled(holder: Holder, ino: number): boolean {
     if (this.#pending.size === 0) return false;
-    for (const pending of this.#pending.get(ino) ?? []) if (pending.holder === holder) return true;
+    for (const pending of this.#pending.get(ino) ?? []) if (pending.holder === holder && pending.isSent) return true;
     return false;
   }
 
@@ -151,6 +165,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
     if (held === undefined || !held.delete(ino)) return;
     holder.leaseCount--;
     this.#budget.used--;
+    if (--this.size === 0) this.#budget.namespaces.delete(this);
     if (held.size === 0) this.#held.delete(holder);
     const holders = this.#holders.get(ino);
     holders?.delete(holder);
@@ -200,7 +215,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
     const waits = new Set<Promise<void>>();
     const recalls = new Map<Holder, number[]>();
     for (const ino of inos) {
-      for (const pending of this.#pending.get(ino) ?? []) if (pending.holder !== except) waits.add(pending.done);
+      for (const pending of this.#pending.get(ino) ?? []) if (pending.holder !== except) waits.add(pending.wait());
       for (const holder of holdersOf(ino)) {
         if (holder === except) continue;
         // A whole file can be leased while another session's commit is under way. Only its own recall makes the holder claim its dirty ranges.
@@ -224,20 +239,66 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
   }
 
   #recall(holder: Holder, inos: number[]): Promise<void> {
-    const onAcknowledged = this.#files.reports(holder) ? this.openers.recalled(holder, inos) : undefined;
-    const done = holder.recall(this.namespace, inos, false, onAcknowledged).then(() => {
-      for (const ino of inos) {
-        const pendings = this.#pending.get(ino);
-        pendings?.delete(pending);
-        if (pendings?.size === 0) this.#pending.delete(ino);
-      }
-    });
-    const pending: Pending = { holder, done };
+    const recall = holder.recall(this.namespace, inos, false, this.#keepOpen(holder, inos));
+    const done: Promise<void> = this.#track({ holder, isSent: true, wait: () => done }, inos, recall);
+    return done;
+  }
+
+  /** Ends some of the holder's oldest leases, at most half of them. Returns their number. */
+  reclaim(holder: Holder): number {
+    const inos = this.#pickOldest(holder);
+    const { exclusive, shared } = Object.groupBy(inos, (ino) => (this.exclusive.holds(holder, ino) ? "exclusive" : "shared"));
+    if (shared !== undefined) this.#reclaim(holder, shared, null);
+    if (exclusive !== undefined) this.#reclaim(holder, exclusive, this.exclusive.reclaim(holder, exclusive));
+    nodeCounts.reclaimedLeases += inos.length;
+    return inos.length;
+  }
+
+  /** A recall drops the cached pages of a file, so those that are known to be open are spared, unless most are. */
+  #pickOldest(holder: Holder): number[] {
+    const held = this.#held.get(holder) ?? new HeldInodes();
+    const count = Math.min(RECLAIMED_AT_ONCE, Math.ceil(held.size / 2));
+    const picked: number[] = [];
+    const spared: number[] = [];
+    for (const ino of held.values().take(2 * count)) {
+      if (this.exclusive.isRecalled(ino) || this.openers.holds(holder, ino)) spared.push(ino);
+      else if (picked.push(ino) === count) break;
+    }
+    for (const ino of spared) held.renew(ino);
+    return [...picked, ...spared.filter((ino) => !this.exclusive.isRecalled(ino))].slice(0, count);
+  }
+
+  /** `flushed` ends the holder's exclusive leases on the inodes. Until then, those keep other sessions away. */
+  #reclaim(holder: Holder, inos: number[], flushed: Promise<void> | null): void {
+    const release = (): (() => void) | undefined => {
+      for (const ino of inos) this.#release(holder, ino);
+      return holder.ended ? undefined : this.#keepOpen(holder, inos);
+    };
+    // The leases stop counting now. The flush leases its inodes again, so they are released once more afterwards.
+    if (flushed !== null) release();
+    let limited: Promise<void> | undefined;
+    const pending: Pending = { holder, isSent: false, wait: () => (limited ??= holder.limitWait(this.namespace, done)) };
+    const send = async (): Promise<void> => {
+      pending.isSent = true;
+      const onAcknowledged = release();
+      if (!holder.ended) await holder.reclaim(this.namespace, inos, false, onAcknowledged);
+    };
+    const done = this.#track(pending, inos, flushed?.then(send) ?? send());
+  }
+
+  /** The holder may have these files open until it acknowledges their recall. Returns the function to call then. */
+  #keepOpen(holder: Holder, inos: readonly number[]): (() => void) | undefined {
+    return this.#files.reports(holder) ? this.openers.recalled(holder, inos) : undefined;
+  }
+
+  /** Makes changes of the inodes wait until `recall` has resolved. */
+  async #track(pending: Pending, inos: readonly number[], recall: Promise<void>): Promise<void> {
+    for (const ino of inos) this.#pending.getOrInsertComputed(ino, () => new Set()).add(pending);
+    await recall;
     for (const ino of inos) {
       const pendings = this.#pending.get(ino);
-      if (pendings === undefined) this.#pending.set(ino, new Set([pending]));
-      else pendings.add(pending);
+      pendings?.delete(pending);
+      if (pendings?.size === 0) this.#pending.delete(ino);
     }
-    return done;
   }
 }

@@ -10,6 +10,8 @@
 const SESSION_ENTRIES_MAX = 524_288;
 /** Entries of one tenant, some 80 MiB. A file beyond either limit is not kept for its opener. */
 const TENANT_ENTRIES_MAX = 2_097_152;
+/** Further entries of a tenant, only for files that are known to be open. The former leases of silent sessions cannot use them up. */
+const HELD_RESERVE = 524_288;
 
 /** Shared by the namespaces of a tenant. */
 export interface OpenerBudget {
@@ -53,14 +55,19 @@ export class Openers<Holder> {
     return false;
   }
 
+  holds(holder: Holder, ino: number): boolean {
+    return this.#entries.get(holder)?.held.has(ino) === true;
+  }
+
   holdersOf(ino: number): Holder[] {
     return [...this.#entries].flatMap(([holder, { held }]) => (held.has(ino) ? [holder] : []));
   }
 
   hold(holder: Holder, inos: readonly number[]): void {
-    this.#change(holder, ({ held }, free) => {
+    const add = ({ held }: Entries, free: number): void => {
       for (const ino of inos.slice(0, free)) held.add(ino);
-    });
+    };
+    this.#change(holder, add, TENANT_ENTRIES_MAX + HELD_RESERVE);
   }
 
   release(holder: Holder, inos: readonly number[]): void {
@@ -106,10 +113,10 @@ export class Openers<Holder> {
   }
 
   /** `change` may add `free` entries. */
-  #change(holder: Holder, change: (entries: Entries, free: number) => void): void {
+  #change(holder: Holder, change: (entries: Entries, free: number) => void, tenantMax = TENANT_ENTRIES_MAX): void {
     const entries = this.#entries.get(holder) ?? new Entries();
     const { size } = entries;
-    change(entries, Math.min(SESSION_ENTRIES_MAX - size, TENANT_ENTRIES_MAX - this.#budget.entries));
+    change(entries, Math.max(0, Math.min(SESSION_ENTRIES_MAX - size, tenantMax - this.#budget.entries)));
     this.#budget.entries += entries.size - size;
     if (entries.size === 0) this.#entries.delete(holder);
     else this.#entries.set(holder, entries);

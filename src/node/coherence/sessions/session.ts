@@ -212,6 +212,16 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** With `keepsLeases` the client flushes all its batches, for any inode, and keeps caching `inos`. */
   recall(namespace: string, inos: number[], keepsLeases = false, onAcknowledged?: () => void): Promise<void> {
     nodeCounts.recalls[keepsLeases ? "exclusive" : "inode"]++;
+    return this.limitWait(namespace, this.reclaim(namespace, inos, keepsLeases, onAcknowledged));
+  }
+
+  /** Bounds another session's wait for a recall, if this one only has a read-only grant. */
+  limitWait(namespace: string, recall: Promise<void>): Promise<void> {
+    return this.grant?.limitRecall(namespace, recall) ?? recall;
+  }
+
+  /** A recall for which no other session waits yet. It does not count as contention, and costs a read-only grant nothing. */
+  reclaim(namespace: string, inos: number[], keepsLeases: boolean, onAcknowledged?: () => void): Promise<void> {
     return this.#recall({ namespace, ino: inos[0], hasWrites: keepsLeases }, async (meta) => {
       const asks: Promise<unknown>[] = [];
       for (let i = 0; i === 0 || i < inos.length; i += LEASE_INOS_MAX)
@@ -226,7 +236,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
     const request = { ...recall, id: ++this.#rangeRecalls };
     const isReader = this.grant?.writes(recall.ns) === false;
     let outcome: RecallOutcome | null = null;
-    await this.#recall({ namespace: recall.ns, ino: recall.ino, hasWrites: true }, async (meta) => {
+    const recalled = this.#recall({ namespace: recall.ns, ino: recall.ino, hasWrites: true }, async (meta) => {
       const purpose = recall.purpose === "glimpse" && !this.hasGlimpses ? "flush" : recall.purpose;
       do {
         const { yielded, report } = await meta.call("rangeRecall", { ...request, purpose }, RECALL_TIMEOUT_MS);
@@ -234,6 +244,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
         if (yielded !== null) outcome = { yielded: isKept ? null : yielded, report };
       } while (outcome === null && !isReader);
     });
+    await this.limitWait(recall.ns, recalled);
     // A read-only grant that has spent its budget still gets the recall, and keeps its other ranges.
     return outcome ?? (isReader ? { yielded: recall.range } : null);
   }
@@ -273,7 +284,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
     pending.set(finish, ask);
     waitForEnd();
     ask();
-    return this.grant?.limitRecall(subject.namespace, promise) ?? promise;
+    return promise;
   }
 
   /** The client learns of the loss from its declaration on a new connection, before it can flush over newer data. */

@@ -14,6 +14,9 @@ export const nodeCounts = {
   conflicts: 0,
   /** By the kind of lease. One recall can name many inodes. */
   recalls: { inode: 0, exclusive: 0, range: 0 },
+  /** Leases that were recalled near a limit, and those that were not granted at one (coherence/leases/lease-budget.ts). */
+  reclaimedLeases: 0,
+  refusedLeases: 0,
   /** Chunks transferred on chunk-only connections, and the bytes in each direction. */
   carriedChunks: 0,
   carriedInBytes: 0,
