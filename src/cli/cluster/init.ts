@@ -1,5 +1,6 @@
 /** Implements `kiseki cluster init`: writes the cluster's name, its CA, and the locations of etcd and the chunks to one file. */
 import { resolve } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { CHUNKS_EXPECTED } from "#common/config/chunks-place.ts";
 import { isRemoteHttp } from "#common/config/loopback.ts";
 import { readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
@@ -107,7 +108,7 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   try {
     await writeOut(options.out, `${JSON.stringify({ ...parsed.data, access }, null, 2)}\n`);
   } catch (error) {
-    const exists = error instanceof Error && "code" in error && error.code === "EEXIST";
+    const exists = codeOf(error) === "EEXIST";
     throw exists
       ? new CommandError(ExitStatus.failure, `${options.out}: already exists, and a cluster file is never overwritten; give another --out`)
       : error;

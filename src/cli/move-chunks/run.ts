@@ -1,6 +1,7 @@
 /** Implements `kiseki move-chunks`. */
 import { accessSync, constants, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { CHUNKS_EXPECTED, formatChunksPlace, parseChunksPlace } from "#common/config/chunks-place.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { otherOwnerOf } from "#common/process/hand-over.ts";
@@ -87,7 +88,7 @@ export async function moveChunksCommand(options: MoveChunksOptions): Promise<voi
       line.show(chunksDone, chunks, () => `${humanCount(chunksDone)} of ${counted(chunks, "chunk")}, ${humanBytes(newBytes)} copied`),
     onCorruption: (corruption) => void process.stderr.write(`kiseki: ${corruption}\n`),
   }).catch((error: unknown) => {
-    if (!(error instanceof Error && "code" in error && error.code === "SQLITE_FULL")) throw error;
+    if (codeOf(error) !== "SQLITE_FULL") throw error;
     const remedy = "free some space there and in $TMPDIR, and run the same command again to resume";
     throw new CommandError(ExitStatus.failure, `${dataDir}: no space to record the move's progress; ${remedy}`, { cause: error });
   });

@@ -237,7 +237,7 @@ async function stage(target: ControlTarget, request: Request, describe: ControlS
       const last = await stageTo(staging, path, { signal, onProgress, ...deadline }).catch((error): StageEvent => {
         const { message, exitStatus } = describe(error);
         const reason = error instanceof StagingError ? error.code : undefined;
-        return { type: "failed", error: { code: codeOf(error), reason, message, exitStatus } };
+        return { type: "failed", error: { code: failureNameOf(error), reason, message, exitStatus } };
       });
       clearInterval(timer);
       send({ type: "progress", progress });
@@ -260,7 +260,7 @@ function isRefusal(error: unknown): error is ControlError | StagingRefusal {
   return error instanceof ControlError || error instanceof StagingRefusal;
 }
 
-function codeOf(error: unknown): string {
+function failureNameOf(error: unknown): string {
   if (isRefusal(error)) return error.code;
   return error instanceof Error ? error.name : "internal";
 }

@@ -2,6 +2,7 @@
 
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 import { ConfigError } from "./config-error.ts";
 import { configDirectories } from "./credentials-path.ts";
@@ -86,7 +87,7 @@ function entriesIn(path: string): [key: string, value: unknown][] {
     if (!stats.isFile() || stats.size > FILE_MAX_BYTES) throw new Error(`${path}: expected a regular file of at most 64 KiB`);
     text = readTextFile(path);
   } catch (error) {
-    const isDenied = error instanceof Error && "code" in error && error.code === "EACCES";
+    const isDenied = codeOf(error) === "EACCES";
     throw new ConfigError(isDenied ? `${path}: permission denied; run: chmod 644 ${path}` : reasonOf(error), { cause: error });
   }
   return Object.entries(parseToml(path, text));

@@ -16,6 +16,7 @@ import { closeSync, existsSync, fsyncSync, mkdirSync, readdirSync, renameSync, r
 import { networkInterfaces } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
+import { codeOf } from "#common/code-of.ts";
 import { parseJson, readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
@@ -80,7 +81,7 @@ function read(path: string): string {
   try {
     return readTextFile(path);
   } catch (error) {
-    const code = error instanceof Error && "code" in error ? error.code : "";
+    const code = codeOf(error);
     if (code === "ENOENT" || code === "ENOTDIR") {
       throw new PkiError(`${path}: no such file; give the pki directory of a storage node's data directory (created by kiseki serve)`, {
         cause: error,
@@ -215,7 +216,7 @@ export async function createTenant(directory: string, tenant: string, days: numb
       try {
         writeNew(path, `${JSON.stringify(record, null, 2)}\n`);
       } catch (error) {
-        if (error instanceof Error && "code" in error && error.code === "EEXIST") throw new PkiError(exists, { cause: error });
+        if (codeOf(error) === "EEXIST") throw new PkiError(exists, { cause: error });
         throw error;
       }
     },

@@ -7,6 +7,7 @@ import { Database } from "bun:sqlite";
 import { closeSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { batchesOf } from "#common/async/batches.ts";
+import { codeOf } from "#common/code-of.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { syncPath } from "#common/process/replace-file.ts";
 import {
@@ -131,7 +132,7 @@ export class GrantRecords implements Disposable {
     try {
       return parseGrant(name, readFileSync(this.#pathOf(name)));
     } catch (error) {
-      if (error instanceof Error && "code" in error && error.code === "ENOENT") return null;
+      if (codeOf(error) === "ENOENT") return null;
       throw error;
     }
   }

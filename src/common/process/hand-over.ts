@@ -1,6 +1,7 @@
 /** A storage node often runs as a user of its own, and cannot open the files that root's commands create for it. */
 import { closeSync, constants, fchownSync, fstatSync, lstatSync, mkdirSync, openSync, statSync } from "node:fs";
 import { dirname } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
 import { syncPath } from "./replace-file.ts";
 
@@ -45,7 +46,7 @@ function openUnlessGone(path: string): number | null {
   try {
     return openSync(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK);
   } catch (error) {
-    if (error instanceof Error && "code" in error && error.code === "ENOENT") return null;
+    if (codeOf(error) === "ENOENT") return null;
     throw error;
   }
 }

@@ -5,6 +5,7 @@
 
 import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { giveName } from "./local/chunk-writer.ts";
@@ -32,7 +33,7 @@ export interface StoreRecords {
 
 function ignoring<T>(code: string, value: T): (error: unknown) => T {
   return (error) => {
-    if (error instanceof Error && "code" in error && error.code === code) return value;
+    if (codeOf(error) === code) return value;
     throw error;
   };
 }

@@ -1,6 +1,7 @@
 /** cluster.json: everything that a node needs to join a cluster. `kiseki cluster init` writes it. It contains keys, so it is private. */
 import { readFileSync, statSync } from "node:fs";
 import { z } from "zod";
+import { codeOf } from "#common/code-of.ts";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 import { isPrivateFile } from "#common/process/private-file.ts";
@@ -47,7 +48,7 @@ export function readClusterFile(path: string): ClusterFile {
     if (!isPrivateFile(path, statSync(path).mode))
       throw new Error(`${path}: group or others can read this file, which holds keys; run: chmod 600 ${path}`);
   } catch (error) {
-    const isMissing = error instanceof Error && "code" in error && error.code === "ENOENT";
+    const isMissing = codeOf(error) === "ENOENT";
     throw isMissing ? new Error(`${path}: no such file; create it with: kiseki cluster init`) : error;
   }
   try {

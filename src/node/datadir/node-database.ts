@@ -9,6 +9,7 @@ import { Database, type Statement } from "bun:sqlite";
 import { randomBytes } from "node:crypto";
 import { dirname } from "node:path";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { codeOf } from "#common/code-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
 import { closeDatabase } from "#node/metadata/tables/database.ts";
@@ -159,7 +160,7 @@ export class NodeDatabase {
       db.run("COMMIT");
     } catch (error) {
       db.close();
-      if (error instanceof Error && "code" in error && error.code === "SQLITE_BUSY") {
+      if (codeOf(error) === "SQLITE_BUSY") {
         throw new Error(`${path}: in use by another kiseki serve`, { cause: error });
       }
       throw error;

@@ -4,6 +4,7 @@
  */
 import { close, constants, open, readv } from "node:fs";
 import { promisify } from "node:util";
+import { codeOf } from "#common/code-of.ts";
 
 const openFd = promisify(open);
 
@@ -143,8 +144,4 @@ function readOnce(fd: number, views: readonly Uint8Array[], offset: number): Pro
       else resolve(count);
     });
   });
-}
-
-function codeOf(error: unknown): string {
-  return error instanceof Error && "code" in error && typeof error.code === "string" ? error.code : "";
 }

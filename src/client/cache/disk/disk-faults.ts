@@ -2,6 +2,8 @@
  * Tracks faults of the cache disk, which applications never see. Faults are counted and logged with a rate limit. Repeated faults disable
  * the disk for the rest of the session.
  */
+
+import { codeOf } from "#common/code-of.ts";
 import type { Logger } from "#common/log.ts";
 
 export type FaultKind =
@@ -40,7 +42,7 @@ const KINDS: Readonly<Record<string, FaultKind>> = {
 
 /** Classifies a system error. */
 export function faultKind(error: unknown): FaultKind {
-  const code = error instanceof Error && "code" in error ? error.code : "";
+  const code = codeOf(error);
   return KINDS[String(code)] ?? "other";
 }
 

@@ -21,6 +21,7 @@ import { getSystemErrorName } from "node:util";
 import { type BlockProtection, blockProtection, blocksOf } from "#client/crypto/block-protection.ts";
 import { blockCount } from "#client/crypto/chunk-seal.ts";
 import { pushAll } from "#common/arrays.ts";
+import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
@@ -287,10 +288,6 @@ function withFile(path: string, flags: number, use: (fd: number) => void): void 
   } finally {
     closeSync(fd);
   }
-}
-
-function codeOf(error: unknown): string {
-  return error instanceof Error && "code" in error && typeof error.code === "string" ? error.code : "";
 }
 
 function isExisting(error: unknown): boolean {

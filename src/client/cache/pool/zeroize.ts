@@ -10,6 +10,7 @@
 import { constants } from "node:fs";
 import { type FileHandle, lstat, open, unlink } from "node:fs/promises";
 import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { codeOf } from "#common/code-of.ts";
 import { KIB, MIB } from "#common/protocol/limits.ts";
 import { ENXIO, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { seek } from "#ffi/libc/flock.ts";
@@ -140,8 +141,4 @@ async function writeZeros(file: FileHandle, from: number, to: number, { onBytes 
     at += bytesWritten;
     onBytes?.(bytesWritten);
   }
-}
-
-function codeOf(error: unknown): string | undefined {
-  return (error as NodeJS.ErrnoException).code;
 }

@@ -5,6 +5,7 @@
 import { closeSync, constants, fdatasync, fstatSync, ftruncateSync, openSync, readv, writev } from "node:fs";
 import { promisify } from "node:util";
 import { padded } from "#client/cache/disk/staging-disk.ts";
+import { codeOf } from "#common/code-of.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { ENXIO, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { seek } from "#ffi/libc/flock.ts";
@@ -17,10 +18,6 @@ const PIECE_BYTES = MIB;
 export interface Range {
   readonly start: number;
   readonly end: number;
-}
-
-function codeOf(error: unknown): string {
-  return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
 function transfer(call: typeof readv | typeof writev, fd: number, views: readonly Uint8Array[], position: number): Promise<number> {

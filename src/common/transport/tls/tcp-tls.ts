@@ -10,6 +10,7 @@
  */
 import { X509Certificate } from "node:crypto";
 import type { Socket, TCPSocketListener } from "bun";
+import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import type { Connection, ConnectOptions, Listener, ListenOptions, TlsIdentity, Transport } from "../transport.ts";
@@ -26,11 +27,6 @@ const HOST_NAME_MISMATCH = "ERR_TLS_CERT_ALTNAME_INVALID";
 function tlsOptions(tls: TlsIdentity) {
   // minVersion is honoured but missing in Bun's types.
   return { ca: tls.ca, cert: tls.cert, key: tls.key, minVersion: TLS_1_3 };
-}
-
-function codeOf(error: unknown): string | undefined {
-  const code = error instanceof Error ? (error as Error & { code?: unknown }).code : undefined;
-  return typeof code === "string" ? code : undefined;
 }
 
 /** The message for a TLS alert from the peer. */
@@ -203,15 +199,15 @@ function connect(options: ConnectOptions): Promise<Connection> {
           fail(new TransportError("unreachable", `${where}: ${reason}`));
         },
         connectError(_socket, error) {
-          fail(new TransportError("unreachable", `${where}: ${codeOf(error) ?? messageOf(error)}`, { cause: error }));
+          fail(new TransportError("unreachable", `${where}: ${codeOf(error) || messageOf(error)}`, { cause: error }));
         },
       },
     }),
   ).catch((error: unknown) => {
     // Bun.connect throws TypeErrors and OpenSSL's own for certificates and keys that it cannot use.
     const code = codeOf(error);
-    const ours = code?.startsWith("ERR_OSSL") === true;
-    const text = ours ? `our certificate or key cannot be used: ${messageOf(error)}` : (code ?? messageOf(error));
+    const ours = code.startsWith("ERR_OSSL");
+    const text = ours ? `our certificate or key cannot be used: ${messageOf(error)}` : code || messageOf(error);
     fail(new TransportError(ours ? "tls" : "unreachable", `${where}: ${text}`, { cause: error }));
   });
   return promise;

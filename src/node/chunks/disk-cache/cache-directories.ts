@@ -8,6 +8,7 @@ import { lstat, mkdir, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { z } from "zod";
 import { withTimeout } from "#common/async/timeout.ts";
+import { codeOf } from "#common/code-of.ts";
 import { parseJson } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
@@ -71,7 +72,7 @@ export async function removeTree(path: string): Promise<boolean> {
 }
 
 export function isMissing(error: unknown): boolean {
-  return error instanceof Error && "code" in error && error.code === "ENOENT";
+  return codeOf(error) === "ENOENT";
 }
 
 /** A corrupt list only leaves files behind, and never names another directory for deletion. */

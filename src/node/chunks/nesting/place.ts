@@ -2,6 +2,7 @@
 import { existsSync, realpathSync } from "node:fs";
 import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { RECORDS } from "../store-records.ts";
 
@@ -29,7 +30,7 @@ export function canonicalPath(path: string): string {
 }
 
 function hasCode(error: unknown, ...codes: string[]): boolean {
-  return error instanceof Error && "code" in error && codes.includes(String(error.code));
+  return codes.includes(codeOf(error));
 }
 
 function isDataDirectory(path: string): boolean {
