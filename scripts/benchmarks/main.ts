@@ -70,7 +70,7 @@ const scalingOf = (words: readonly string[]): (() => Promise<string>)[] =>
   Object.entries(SCALING).flatMap(([name, benchmark]) => (words.some((word) => name.startsWith(word)) ? [benchmark] : []));
 
 async function binaryOf(name: string): Promise<string> {
-  if (isRelease(name)) return await releaseBinary(name);
+  if (isRelease(name)) return await releaseBinary(name, "aot");
   if (!existsSync(name))
     throw new Error(`--against ${name}: give a release's commit from docs/reference/COMPATIBILITY.md, or the path of a binary`);
   return resolve(name);

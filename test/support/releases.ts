@@ -1,3 +1,4 @@
+// @needs root, git, npm
 /** The real binaries of earlier releases, built from this repository's history with each commit's own dependencies. */
 import { existsSync, mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -31,7 +32,7 @@ const BUILD_TIMEOUT_MS = 600_000;
 /** Runs under the commit's lock. The binary appears by rename, so an interrupted build leaves nothing that looks complete. */
 const BUILD = `
   set -euo pipefail
-  repository=$1 commit=$2 binary=$3
+  repository=$1 commit=$2 binary=$3 form=$4
   [ ! -e "$binary" ] || exit 0
   if ! git -C "$repository" cat-file -e "$commit^{commit}"; then
     echo "$repository lacks commit $commit: the upgrade tests need the whole history (git fetch --unshallow)" >&2
@@ -42,18 +43,30 @@ const BUILD = `
   mkdir -- "$source"
   trap 'rm -rf -- "$source"' EXIT
   git -C "$repository" archive "$commit" | tar -x -C "$source"
-  "$source/scripts/build"
-  sync -- "$source/dist/kiseki"
-  mv -- "$source/dist/kiseki" "$binary"
+  options=() built=$source/dist/kiseki
+  # Releases before 0.3.0 have only the JIT form, and no option for it.
+  if [ "$form" = jit ] && grep -q -e --jit "$source/scripts/build.ts"; then options=(--jit) built+=-jit; fi
+  packages() { sed -n '/"node_modules/,$p' "$1/package-lock.json"; }
+  if cmp -s <(packages "$source") <(packages "$repository"); then
+    ln -s "$repository/node_modules" "$source/"
+    (cd "$source" && node_modules/.bin/bun scripts/build.ts "\${options[@]}")
+  else
+    "$source/scripts/build" "\${options[@]}"
+  fi
+  sync -- "$built"
+  mv -- "$built" "$binary"
 `;
 
-/** The path of a release's binary. The first call on a machine builds it; concurrent callers wait for that one build. */
-export async function releaseBinary(release: Release): Promise<string> {
+/**
+ * The path of a release's binary. The first call on a machine builds it; concurrent callers wait for that one build.
+ * @param form "jit", the form of the aarch64 packages, builds in seconds. "aot" takes a minute, and is for comparisons of speed.
+ */
+export async function releaseBinary(release: Release, form: "jit" | "aot" = "jit"): Promise<string> {
   const commit = COMMITS[release];
-  const binary = join(CACHE, `${commit}-${process.arch}`, "kiseki");
+  const binary = join(CACHE, `${commit}-${process.arch}${form === "jit" ? "-jit" : ""}`, "kiseki");
   if (existsSync(binary)) return binary;
   mkdirSync(dirname(binary), { recursive: true });
-  await runOk("flock", [`${binary}.lock`, "bash", "-c", BUILD, "build-release", REPOSITORY, commit, binary], {
+  await runOk("flock", [`${binary}.lock`, "bash", "-c", BUILD, "build-release", REPOSITORY, commit, binary, form], {
     timeoutMs: BUILD_TIMEOUT_MS,
   });
   return binary;

@@ -109,7 +109,7 @@ const KISEKI = kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true });
 export const MODELS: Table = {
   name: "models",
   subjects: [
-    { name: RELEASE.name, isKiseki: false, start: async () => await KISEKI.start(await releaseBinary(RELEASE.commit)) },
+    { name: RELEASE.name, isKiseki: false, start: async () => await KISEKI.start(await releaseBinary(RELEASE.commit, "aot")) },
     KISEKI,
     rcloneOnS3(STORE_LATENCY_MS),
   ],
