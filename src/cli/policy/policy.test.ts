@@ -1,3 +1,4 @@
+// @needs build
 /** kiseki policy as an operator and a tenant run it: output, messages and exit statuses. */
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -6,8 +7,8 @@ import { makeCredentials, writeCredentialsFile } from "#client/crypto/credential
 import { createTenant } from "#common/pki/cluster.ts";
 import { POLICY_KEYS } from "#common/protocol/model/policy.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { KISEKI } from "#test/support/resources.ts";
 
-const MAIN = join(import.meta.dir, "../../main.ts");
 let node: TestNode;
 let directory: string;
 let file: string;
@@ -21,7 +22,7 @@ afterAll(() => node.stop());
 beforeEach(() => rmSync(file, { force: true }));
 
 async function policy(...args: string[]): Promise<[status: number, out: string, err: string]> {
-  const child = Bun.spawn([process.execPath, MAIN, "policy", ...args], {
+  const child = Bun.spawn([KISEKI, "policy", ...args], {
     stdout: "pipe",
     stderr: "pipe",
     env: { PATH: process.env.PATH ?? "" },

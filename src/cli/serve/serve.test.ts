@@ -1,3 +1,4 @@
+// @needs build
 /** serve, tenant and namespace as a user runs them: their output, messages and exit statuses. */
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
@@ -5,9 +6,9 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync 
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
+import { KISEKI } from "#test/support/resources.ts";
 import { failureText } from "#test/support/usage.ts";
 
-const MAIN = join(import.meta.dir, "../../main.ts");
 const directory = mkdtempSync(join(tmpdir(), "kiseki-cli-"));
 const dataDir = join(directory, "data");
 const pki = join(dataDir, "pki");
@@ -16,14 +17,14 @@ let node: ReturnType<typeof Bun.spawn>;
 let address: string;
 
 async function kiseki(...args: string[]): Promise<{ exitCode: number; out: string; err: string }> {
-  const child = Bun.spawn([process.execPath, MAIN, ...args], { stdout: "pipe", stderr: "pipe", env: { PATH: process.env.PATH ?? "" } });
+  const child = Bun.spawn([KISEKI, ...args], { stdout: "pipe", stderr: "pipe", env: { PATH: process.env.PATH ?? "" } });
   const [out, err] = await Promise.all([new Response(child.stdout).text(), new Response(child.stderr).text()]);
   return { exitCode: await child.exited, out, err };
 }
 const namespace = (...args: string[]) => kiseki("namespace", ...args, "--data-addr", address, "--credentials", credentials);
 
 beforeAll(async () => {
-  node = Bun.spawn([process.execPath, MAIN, "serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0", "--log-level", "error"], {
+  node = Bun.spawn([KISEKI, "serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0", "--log-level", "error"], {
     stdout: "pipe",
     stderr: "inherit",
   });
@@ -125,7 +126,7 @@ describe("namespace", () => {
     expect((await kiseki("namespace", "list", "--data-addr", "127.0.0.1:1", "--credentials", credentials)).exitCode).toBe(3);
     expect((await kiseki("namespace", "list", "--data-addr", address)).exitCode).toBe(2);
     const elsewhere = join(directory, "elsewhere");
-    const other = Bun.spawn([process.execPath, MAIN, "serve", "--data-dir", elsewhere, "--listen", "127.0.0.1:0"], { stderr: "ignore" });
+    const other = Bun.spawn([KISEKI, "serve", "--data-dir", elsewhere, "--listen", "127.0.0.1:0"], { stderr: "ignore" });
     await until(() => existsSync(join(elsewhere, "listen")));
     const foreign = join(directory, "foreign.json");
     await kiseki("tenant", "create", "acme", "--ca", join(elsewhere, "pki"), "--out", foreign);

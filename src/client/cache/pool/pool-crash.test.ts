@@ -1,6 +1,8 @@
+// @needs strace
 /** kill -9 at every step that changes the disk: strace kills the process on entry to its Nth system call of one kind. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { longTest } from "#test/support/long.ts";
 import { CacheDirectory } from "./cache-directory.ts";
@@ -10,7 +12,7 @@ import { inspect, type Started, start } from "./testing/pool-processes.ts";
 let base = "";
 let cacheDir = "";
 beforeEach(() => {
-  base = mkdtempSync("/tmp/kiseki-crash-");
+  base = mkdtempSync(join(tmpdir(), "kiseki-crash-"));
   cacheDir = join(base, "cache");
 });
 afterEach(() => rmSync(base, { recursive: true, force: true }));

@@ -1,5 +1,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { IS_LONG } from "#test/support/long.ts";
 import { FILLED_BYTES } from "./testing/pool-process.ts";
@@ -10,7 +11,7 @@ const ROUNDS = IS_LONG ? 8 : 4;
 let base = "";
 let cacheDir = "";
 beforeEach(() => {
-  base = mkdtempSync("/tmp/kiseki-races-");
+  base = mkdtempSync(join(tmpdir(), "kiseki-races-"));
   cacheDir = join(base, "cache");
 });
 afterEach(() => rmSync(base, { recursive: true, force: true }));

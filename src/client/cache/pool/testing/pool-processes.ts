@@ -1,10 +1,17 @@
 /** Starts pool-process.ts, and inspects the remains of its pools. */
-import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { afterAll } from "bun:test";
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SEED } from "#test/random/settings.ts";
 import { MARKER } from "./pool-process.ts";
 
-const SCRIPT = join(import.meta.dir, "./pool-process.ts");
+// A test starts up to a hundred processes, and a bundle loads much faster than its modules, most of all under strace.
+const outdir = mkdtempSync(join(tmpdir(), "kiseki-test-bundle-"));
+afterAll(() => rmSync(outdir, { recursive: true }));
+await Bun.build({ entrypoints: [join(import.meta.dir, "pool-process.ts")], target: "bun", outdir });
+const SCRIPT = join(outdir, "pool-process.js");
+
 /** Gives each process its own seed. */
 let started = 0;
 
