@@ -11,11 +11,8 @@ function integer(name: string, otherwise: number): number {
 
 /** Operations of the model test. */
 export const OPERATIONS = integer("KISEKI_TEST_OPS", 10_000);
-/**
- * The random seed. It is printed so that a run can be repeated. CI uses a fixed seed, so its result depends only on the change under test.
- * Elsewhere each run has a new seed.
- */
-export const SEED = integer("KISEKI_TEST_SEED", process.env.CI === undefined ? Math.floor(Math.random() * 2 ** 31) : 20_261_122);
+/** The random seed. It is fixed, so that a result depends only on the change under test. `scripts/test --long` sets a new one. */
+export const SEED = integer("KISEKI_TEST_SEED", 20_261_122);
 /** How long the two-mount soak takes, in seconds. */
 export const SOAK_S = integer("KISEKI_TEST_SOAK_S", 15);
 /** The number of invalid responses sent to one mount. */
