@@ -1,3 +1,4 @@
+// @needs x86_64-linux-gnu-gcc, aarch64-linux-gnu-gcc
 /** Evaluates C expressions against the headers of x86_64 and aarch64, for the tests of our struct layouts. */
 import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

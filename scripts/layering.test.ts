@@ -1,3 +1,4 @@
+// @needs git, node
 /** Biome enforces the order of directories that layers.grit states. */
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";

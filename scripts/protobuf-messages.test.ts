@@ -1,3 +1,4 @@
+// @needs node
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { generateMessages, PROTO_DIRECTORIES } from "./protobuf-messages.ts";

@@ -3,13 +3,16 @@ import { parseArgs } from "node:util";
 import { SEED } from "#test/random/settings.ts";
 import { BUILD, type Check, runCheck, STATIC_CHECKS } from "#test/runner/checks.ts";
 import { RunLog } from "#test/runner/log.ts";
-import { plan, testFiles } from "#test/runner/plan.ts";
+import { plan, shards, testFiles } from "#test/runner/plan.ts";
 import { interruptSignal, runJobs } from "#test/runner/schedule.ts";
+import { recordTimes, timesFile } from "#test/runner/times.ts";
 
 const { values, positionals: words } = parseArgs({
   options: {
     quick: { type: "boolean" },
     long: { type: "boolean" },
+    shard: { type: "string", default: "1/1" },
+    "record-times": { type: "boolean" },
     "keep-going": { type: "boolean" },
     "pause-servers": { type: "boolean" },
   },
@@ -18,12 +21,15 @@ const { values, positionals: words } = parseArgs({
 const size = values.quick ? "quick" : values.long ? "long" : "default";
 const keepGoing = values["keep-going"] ?? false;
 
-const jobs = plan(testFiles(), size, words, process.env);
-if (jobs.length === 0) {
+const planned = plan(testFiles(), size, words, process.env);
+if (planned.length === 0) {
   const hint = size === "long" ? "" : "; --long includes every file";
   console.log(`no test file of the ${size} run has ${words.join(" or ")} in its path${hint}\n0 passed, 1 failed`);
   process.exit(1);
 }
+
+const [shard = 1, shardCount = 1] = values.shard.split("/").map(Number);
+const jobs = shards(planned, shardCount)[shard - 1] ?? [];
 
 const interrupt = interruptSignal();
 
@@ -38,7 +44,18 @@ async function runChecks(checks: readonly Check[]): Promise<void> {
   }
 }
 // Each has phases that use only one core.
-await Promise.all([runChecks(words.length === 0 ? STATIC_CHECKS : []), runChecks([BUILD])]);
-if (mayStart) await runJobs(jobs, { seed: SEED, pausesServers: values["pause-servers"] ?? false, keepGoing, interrupt }, log);
+await Promise.all([runChecks(words.length === 0 && shard === 1 ? STATIC_CHECKS : []), runChecks([BUILD])]);
+const options = {
+  seed: SEED,
+  pausesServers: values["pause-servers"] ?? false,
+  measuresCpu: values["record-times"] ?? false,
+  // A long run writes more than the page cache holds, and meets the delays of a real disk.
+  usesScratchDisks: size !== "long",
+};
+if (mayStart) await runJobs(jobs, { ...options, keepGoing, interrupt }, log);
 else log.notRun(jobs.length);
+if (values["record-times"] && size !== "quick") {
+  const names = plan(testFiles(), size, [], {}).map(({ name }) => name);
+  recordTimes(timesFile(size), names, log.times);
+}
 process.exit(log.finish() ? 0 : 1);

@@ -1,3 +1,4 @@
+// @needs git
 /** The version has one source, package.json, and a build knows its commit however the source arrived. */
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";

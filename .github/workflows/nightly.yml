@@ -18,7 +18,9 @@ jobs:
         include:
           - { name: whole suite, size: "", minutes: 120 }
           # The most that a hosted runner allows.
-          - { name: long tests, size: --long, minutes: 360 }
+          - { name: long tests 1, size: --long --shard 1/3, minutes: 360 }
+          - { name: long tests 2, size: --long --shard 2/3, minutes: 360 }
+          - { name: long tests 3, size: --long --shard 3/3, minutes: 360 }
     runs-on: ubuntu-latest
     timeout-minutes: ${{ matrix.minutes }}
     # The scripts install Debian 12's packages, and the tests mount as root.
@@ -39,5 +41,5 @@ jobs:
           init-shell: none
       - run: scripts/test --keep-going ${{ matrix.size }}
         env:
-          # CI has a fixed seed otherwise. The simulator counts up from this one, so the nights are far apart.
+          # Each night has a new seed. The simulator counts up from this one, so the nights are far apart.
           KISEKI_TEST_SEED: ${{ github.run_number }}00000

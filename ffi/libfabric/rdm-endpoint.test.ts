@@ -1,3 +1,4 @@
+// @needs libfabric-dev
 /** RMA between two endpoints of one process, by each provider that runs everywhere: libfabric's net and tcp over TCP, and shm. */
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs libfuse3-dev
 /** Checks every offset, size and constant of layout.ts and kernel.ts against the installed headers, with a C compiler. */
 import { expect, test } from "bun:test";
 import { compiled, expressions } from "../test-layout.ts";

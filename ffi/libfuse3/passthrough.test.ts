@@ -1,3 +1,4 @@
+// @needs gcc
 /** Checks passthrough.ts against linux/fuse.h of protocol 7.40 or later. With older headers, src/client/fuse tests it on the running kernel. */
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs librados-dev
 /** Checks every offset, size and constant of layout.ts against the installed header, with a C compiler. */
 import { expect, test } from "bun:test";
 import { compiled, expressions } from "../test-layout.ts";

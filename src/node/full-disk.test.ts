@@ -1,3 +1,4 @@
+// @needs root
 /** A node whose disk is full refuses changes that need space, keeps its data, and recovers when space is freed. Needs root, for a small disk. */
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";

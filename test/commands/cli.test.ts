@@ -1,3 +1,4 @@
+// @needs build, root
 /** Errors of dist/kiseki as a user sees them: one line with the remedy, and the exit status. These tests mount nothing. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, statSync, symlinkSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs build, root, FUSE
 /** A scratch machine: one bash in its own mount, network and pid namespaces, where the directories that the manual names are empty. */
 import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import { dirname, join } from "node:path";

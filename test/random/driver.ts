@@ -1,3 +1,4 @@
+// @needs python3
 /** The Python process that runs the file operations of a randomized suite. driver.py lists the operations. */
 
 import { existsSync, readFileSync } from "node:fs";

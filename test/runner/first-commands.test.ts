@@ -34,7 +34,7 @@ const bunTest = bunTestIn({
   "src/a": "await Bun.sleep(20);",
   "src/b": "await Bun.sleep(20);",
   "src/c.long": FAILS,
-  "src/needy": 'Bun.spawnSync(["rsync"]);',
+  "src/needy": "\n// @needs rsync\n",
   "test/suite": "",
   "test/smoke/mount": FAILS,
 });
@@ -64,10 +64,9 @@ test("bun test PATH runs a suite, or names what it needs", async () => {
 });
 
 test("a file has the needs of its support files", () => {
-  const names = (path: string): string[] => needsOf(path).map(({ name }) => name);
-  expect(names("test/posix/names.test.ts")).toEqual(expect.arrayContaining(["a build", "root", "FUSE", "python3"]));
-  expect(names("src/node/cluster/replication/tenant-log.test.ts")).toEqual(["etcd"]);
-  expect(names("src/node/maintenance/gc.test.ts")).toEqual([]);
+  expect(needsOf("test/posix/names.test.ts")).toEqual(expect.arrayContaining(["build", "root", "FUSE", "python3"]));
+  expect(needsOf("src/node/cluster/replication/tenant-log.test.ts")).toEqual(["etcd"]);
+  expect(needsOf("src/node/maintenance/gc.test.ts")).toEqual([]);
 });
 
 test.each([

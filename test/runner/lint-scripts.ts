@@ -1,3 +1,4 @@
+// @needs shellcheck
 /** Checks Python files with ruff and shell files with shellcheck. A file's language follows from its extension or its #! line. */
 import { readFileSync } from "node:fs";
 import { extname, join } from "node:path";

@@ -1,5 +1,6 @@
 /** The output of a run: a line for each result as it arrives, and the summary. */
 import type { Result } from "./run-file.ts";
+import type { Times } from "./times.ts";
 
 /** Lines of Bun's output that say why a test failed. The summary repeats them, because CI shows only the end of a long log. */
 const WHY_LINES = /^(\(fail\)|\w*[eE]rror:|\+ |Expected|Received| +at .*\.test\.ts).{0,200}/gm;
@@ -26,6 +27,11 @@ export class RunLog {
     this.#results.push(result);
     if (!result.hasPassed) this.#printOutput(result);
     this.#print(`${result.hasPassed ? "ok  " : "FAIL"} ${result.name}  (${result.counts.passed} passed, ${result.seconds.toFixed(1)} s)`);
+  }
+
+  /** The times of the results that passed. A failure may have ended early, or waited for a time limit. */
+  get times(): Times {
+    return new Map(this.#results.filter(({ hasPassed }) => hasPassed).map((result) => [result.name, result]));
   }
 
   /** The run stopped before `count` files had a result. */

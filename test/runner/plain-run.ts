@@ -3,15 +3,18 @@ import { availableParallelism } from "node:os";
 import { SEED } from "../random/settings.ts";
 import { RunLog } from "./log.ts";
 import { missingFor, needsOf, SMOKE_TEST } from "./needs.ts";
-import { isSlowUnit, plan, testFiles } from "./plan.ts";
+import { plan, testFiles, withinBudget } from "./plan.ts";
 import { interruptSignal, runJobs } from "./schedule.ts";
+
+/** For the sum of the recorded times. Three files run at once, so two cores take about half of it. */
+const BUDGET_S = 240;
 
 /** The selection is the same on every machine, except for the smoke test. `leftOut` is one line. */
 export async function plainSelection(): Promise<{ files: string[]; leftOut: string }> {
   const all = testFiles();
   const units = all.filter((path) => !path.startsWith("test/"));
   const portable = units.filter((path) => needsOf(path).length === 0);
-  const fast = portable.filter((path) => !isSlowUnit(path));
+  const fast = withinBudget(plan(portable, "default", portable, {}), BUDGET_S).map(({ path }) => path);
   const canMount = (await missingFor(SMOKE_TEST)).length === 0;
   const parts = [
     ...(canMount ? [] : ["the smoke test (FUSE is not usable)"]),

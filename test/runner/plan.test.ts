@@ -1,27 +1,45 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { plan, type Size, testFiles } from "./plan.ts";
+import { plan, type Size, shards, testFiles, withinBudget } from "./plan.ts";
 import { REPO } from "./repo.ts";
 
 const FILES = [
-  "src/a.test.ts",
+  "scripts/version.test.ts",
   "src/a.long.test.ts",
   "test/recovery/fsck.test.ts",
   "test/consistency/model.test.ts",
   "test/vm/linux.test.ts",
 ];
-const names = (size: Size, words: string[]): string[] => plan(FILES, size, words, {}).map(({ name }) => name);
+const TIMES = new Map([
+  ["test/vm/linux.test.ts", { seconds: 70 }],
+  ["test/consistency/model.test.ts", { seconds: 50 }],
+]);
+const names = (size: Size, words: string[]): string[] => plan(FILES, size, words, {}, TIMES).map(({ name }) => name);
 
 test("each size selects its files, the longest first", () => {
-  expect(names("quick", [])).toEqual(["test/consistency/model.test.ts", "src/a.test.ts"]);
+  expect(names("quick", [])).toEqual(["test/consistency/model.test.ts", "scripts/version.test.ts"]);
   expect(names("default", [".ts"])).toEqual([
     "test/vm/linux.test.ts",
     "test/consistency/model.test.ts",
     "test/recovery/fsck.test.ts",
-    "src/a.test.ts",
+    "scripts/version.test.ts",
   ]);
   expect(names("long", [".ts"])).toEqual(["src/a.long.test.ts", ...names("default", [".ts"])]);
+});
+
+test("shards take about the same time, and together have each job once", () => {
+  const halves = shards(plan(FILES, "default", [".ts"], {}, TIMES), 2);
+  expect(halves.map((jobs) => jobs.map(({ expectedSeconds }) => expectedSeconds).join())).toEqual(["70,1", "50,30"]);
+  const all = plan(testFiles(), "long", [], {});
+  const sorted = (jobs: typeof all): string[] => jobs.map(({ name }) => name).sort();
+  expect(sorted(shards(all, 7).flat())).toEqual(sorted(all));
+});
+
+test("a budget leaves out the longest files", () => {
+  const jobs = plan(FILES, "default", [".ts"], {}, TIMES);
+  const kept = (budget: number) => withinBudget(jobs, budget).map(({ expectedSeconds }) => expectedSeconds);
+  expect([0, 80, 81, 151].map(kept)).toEqual([[], [30, 1], [50, 30, 1], [70, 50, 30, 1]]);
 });
 
 test("words select files and leave the variants out", () => {

@@ -1,5 +1,7 @@
 /** Which test files a run of each size consists of, with which variables, and in which order. */
+import { needsOf } from "./needs.ts";
 import { REPO } from "./repo.ts";
+import { readTimes, type Times, timesFile } from "./times.ts";
 
 export type Size = "quick" | "default" | "long";
 type Variables = Readonly<Record<string, string | undefined>>;
@@ -11,7 +13,8 @@ export interface Job {
   /** The whole environment. */
   readonly env: Variables;
   readonly timeoutMs: number;
-  /** It runs at a low priority, in addition to the other files. */
+  readonly expectedSeconds: number;
+  /** It runs at a low priority, and never with another background file. */
   readonly isBackground?: boolean;
 }
 
@@ -142,9 +145,8 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
 /** Variants are shorter than the first run of their suite, except in a long run. */
 const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000" };
 
-/** The quick run: unit tests, the basic suites on a real mount, and a short one of each other kind. */
+/** The suites of the quick run: the basic ones on a real mount, and a short one of each other kind. */
 const QUICK = [
-  "{src,ffi,scripts}/**",
   "test/posix/{attributes,links,names,read-write,rename}.test.ts",
   "test/consistency/{model,posix-order,two-mounts}.test.ts",
   "test/parallel/history/history.test.ts",
@@ -155,69 +157,47 @@ const QUICK = [
   "test/upgrade/stored-projects.test.ts",
   "test/simulator/simulator.test.ts",
 ];
-/** Unit tests that need Ceph, etcd, a fabric library or a cross compiler, or that take long. */
-const NOT_QUICK = [
-  "ffi/{librados,libfabric,ibverbs}/**",
-  "ffi/*/layout.test.ts",
-  "scripts/architectures.test.ts",
-  "src/node/cluster/**",
-  "src/node/recovery/**",
-  "src/node/serving/chunk-server/{chunk-server,grants-and-quotas}.test.ts",
-  "src/client/transfer/{rdma-path,thread-fabric}.test.ts",
-  "src/**/*crash.test.ts",
-  "src/client/cache/pool/{pool-races,space,zeroize}.test.ts",
-];
+/** The quick run leaves out the unit tests that need one of these, or that take longer. */
+const NOT_QUICK_NEEDS = ["librados-dev", "libfabric-dev", "libibverbs-dev", "aarch64-linux-gnu-gcc", "strace", "etcd"];
+const QUICK_UNIT_MAX_S = 20;
 
-/** Unit tests of about 5 s or more, for which a plain `bun test` has no time. */
-const SLOW_UNITS = [
-  "**/*{.long,crash}.test.ts",
-  "src/cli/{policy/policy,serve/serve}.test.ts",
-  "src/client/assembly/filesystem/**",
-  "src/client/cache/{disk/disk-cache,pool/pool-races}.test.ts",
-  "src/client/crypto/credentials.test.ts",
-  "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/compaction/compactor}.test.ts",
-  "src/client/sync/{random,sync}.test.ts",
-  "src/node/recovery/backup/early-backups.test.ts",
-  "src/client/transfer/{server-list,transfer-pool}.test.ts",
-  "src/node/{storage-node,coherence/sessions/{service-time,sessions},maintenance/gc,space/space-credits}.test.ts",
-  "src/node/metadata/{shrink/shrinker,sqlite/writer}.test.ts",
-];
+/** The expected time of a file that no run has recorded. */
+const UNRECORDED_S = { unit: 1, suite: 30, long: 600 };
 
-/** Started first, in this order, so that no long file runs alone at the end. The summary lists the slowest files of a run. */
-const LONGEST = [
-  "**/*.long.test.ts",
-  "test/vm/linux*",
-  "test/simulator/*.test.ts",
-  "test/rdma/rdma*",
-  "test/*/{cluster-crash,object-store-faults,object-stores,package,systemd-units,supervisor}.test.ts",
-  "test/upgrade/**",
-  "test/{cluster,simulator,slurm}/**",
-  "test/*/{model,old-glibc}*",
-];
+const matches = (patterns: readonly string[], path: string): boolean => patterns.some((pattern) => new Bun.Glob(pattern).match(path));
 
-const indexIn = (patterns: readonly string[], path: string): number => patterns.findIndex((pattern) => new Bun.Glob(pattern).match(path));
-const matches = (patterns: readonly string[], path: string): boolean => indexIn(patterns, path) >= 0;
+function kindOf(path: string): keyof typeof UNRECORDED_S {
+  if (path.endsWith(".long.test.ts")) return "long";
+  return path.startsWith("test/") ? "suite" : "unit";
+}
 
-export const isSlowUnit = (path: string): boolean => matches(SLOW_UNITS, path);
+function timesOf(size: Size): Times {
+  return new Map([...readTimes(timesFile("default")), ...(size === "long" ? readTimes(timesFile("long")) : [])]);
+}
 
-function belongsTo(size: Size, path: string): boolean {
-  if (path.endsWith(".long.test.ts")) return size === "long";
-  return size !== "quick" || (matches(QUICK, path) && !matches(NOT_QUICK, path));
+function belongsTo(size: Size, { path, expectedSeconds }: Job): boolean {
+  if (kindOf(path) === "long") return size === "long";
+  if (size !== "quick") return true;
+  if (kindOf(path) === "suite") return matches(QUICK, path);
+  return expectedSeconds <= QUICK_UNIT_MAX_S && !needsOf(path).some((need) => NOT_QUICK_NEEDS.includes(need));
 }
 
 export function testFiles(): string[] {
   return ["src", "ffi", "scripts", "test"].flatMap((top) => [...new Bun.Glob(`${top}/**/*.test.ts`).scanSync({ cwd: REPO })].sort());
 }
 
-/** With `words`, only the files whose path contains one of them, and no variants. */
-export function plan(files: readonly string[], size: Size, words: readonly string[], environment: Variables): Job[] {
+/** The longest come first, so that none runs alone at the end. With `words`, only the files whose path contains one of them, and no variants. */
+export function plan(files: readonly string[], size: Size, words: readonly string[], environment: Variables, times = timesOf(size)): Job[] {
   const job = (name: string, path: string, env: Variables): Job => {
     const isBackground = size === "default" && matches(BACKGROUND, path);
-    return { name, path, env, isBackground, timeoutMs: isBackground ? BACKGROUND_TIMEOUT_MS : FILE_TIMEOUT_MS[size] };
+    const timeoutMs = isBackground ? BACKGROUND_TIMEOUT_MS : FILE_TIMEOUT_MS[size];
+    const expectedSeconds = (times.get(name) ?? times.get(path))?.seconds ?? UNRECORDED_S[kindOf(path)];
+    return { name, path, env, isBackground, timeoutMs, expectedSeconds };
   };
   const jobs = files
-    .filter((path) => belongsTo(size, path) && (words.length === 0 || words.some((word) => path.includes(word))))
-    .map((path) => job(path, path, { ...VARIABLES[size], ...environment }));
+    .filter((path) => words.length === 0 || words.some((word) => path.includes(word)))
+    .map((path) => job(path, path, { ...VARIABLES[size], ...environment }))
+    .filter((each) => belongsTo(size, each));
   if (words.length === 0 && size !== "quick") {
     for (const { name, variables, suites, isLong = false } of VARIANTS) {
       if (isLong && size !== "long") continue;
@@ -225,7 +205,26 @@ export function plan(files: readonly string[], size: Size, words: readonly strin
       jobs.push(...suites.map((suite) => job(`test/${suite}.test.ts ${name}`, `test/${suite}.test.ts`, env)));
     }
   }
-  // Unit tests come last: they are short, so both cores stay busy to the end.
-  const rank = ({ path }: Job): number => indexIn([...LONGEST, "test/**", "**"], path);
-  return jobs.sort((a, b) => rank(a) - rank(b));
+  return jobs.sort((a, b) => b.expectedSeconds - a.expectedSeconds);
+}
+
+/** Splits a plan into `count` shards of about the same time: each job goes to the shard that is shortest so far. */
+export function shards(jobs: readonly Job[], count: number): Job[][] {
+  const all = Array.from({ length: count }, () => ({ seconds: 0, jobs: [] as Job[] }));
+  for (const job of jobs) {
+    const shortest = all.reduce((best, shard) => (shard.seconds < best.seconds ? shard : best));
+    shortest.seconds += job.expectedSeconds;
+    shortest.jobs.push(job);
+  }
+  return all.map((shard) => shard.jobs);
+}
+
+/** Leaves out the longest jobs of a plan, until the times of the others add up to `budgetSeconds` at most. */
+export function withinBudget(jobs: readonly Job[], budgetSeconds: number): Job[] {
+  let seconds = 0;
+  const lastLeftOut = jobs.findLastIndex(({ expectedSeconds }) => {
+    seconds += expectedSeconds;
+    return seconds > budgetSeconds;
+  });
+  return jobs.slice(lastLeftOut + 1);
 }

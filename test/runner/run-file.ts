@@ -1,12 +1,15 @@
 /** Runs one test file in its own process and temporary directory, so that a hang, crash or leak affects no other file. */
 import { chmodSync, closeSync, existsSync, mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { basename, join, resolve } from "node:path";
+import { startCpuMeter } from "./cpu-meter.ts";
 import { parseJunit } from "./junit.ts";
 import { killLeftProcesses, MARK, mountsBelow, unmountBelow } from "./leftovers.ts";
 import { pauseServers } from "./pause-servers.ts";
 import type { Job } from "./plan.ts";
 import { REPO } from "./repo.ts";
+import { mountScratchDisk, unmountScratchDisk } from "./scratch-disk.ts";
+import type { Time } from "./times.ts";
 import { type Judgement, judge } from "./verdict.ts";
 
 /** From SIGTERM to SIGKILL: time to delete network namespaces and loop devices. */
@@ -17,25 +20,29 @@ const BACKGROUND_NICE = 5;
 export interface RunOptions {
   readonly seed: number;
   readonly pausesServers?: boolean;
+  readonly usesScratchDisks?: boolean;
+  readonly measuresCpu?: boolean;
 }
 
-export interface Result extends Judgement {
+export interface Result extends Judgement, Time {
   readonly name: string;
-  readonly seconds: number;
   readonly output: string;
 }
 
 /** Returns null when `abort` stopped the file. Its mounts and processes are gone in either case. */
-export async function runFile(job: Job, { seed, pausesServers = false }: RunOptions, abort: AbortSignal): Promise<Result | null> {
+export async function runFile(job: Job, options: RunOptions, abort: AbortSignal): Promise<Result | null> {
+  const { seed, pausesServers, usesScratchDisks, measuresCpu } = options;
   const begin = performance.now();
   const directory = mkdtempSync(join(tmpdir(), "kiseki-test-"));
+  const hasDisk = usesScratchDisks && (await mountScratchDisk(directory));
   // Some tests switch to another user, who must reach their mounts.
   chmodSync(directory, 0o755);
   const [reportPath, outputPath] = [join(directory, "report.xml"), join(directory, "output")];
   const outputFd = openSync(outputPath, "a");
   const reporter = ["--reporter=junit", `--reporter-outfile=${reportPath}`];
   const priority = job.isBackground ? ["nice", "-n", String(BACKGROUND_NICE)] : [];
-  const child = Bun.spawn([...priority, process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
+  const meter = measuresCpu ? startCpuMeter(basename(directory)) : null;
+  const child = Bun.spawn([...(meter?.via ?? []), ...priority, process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
     cwd: REPO,
     env: { ...job.env, KISEKI_TEST_SEED: String(seed), TMPDIR: directory, [MARK]: directory, NO_COLOR: "1" },
     stdio: ["ignore", outputFd, outputFd],
@@ -51,6 +58,7 @@ export async function runFile(job: Job, { seed, pausesServers = false }: RunOpti
   };
   const limitTimer = setTimeout(stop, job.timeoutMs);
   abort.addEventListener("abort", stop);
+  if (abort.aborted) stop();
   const ended = new AbortController();
   const pausing = pausesServers ? pauseServers(directory, seed, ended.signal) : undefined;
   const status = await child.exited;
@@ -67,9 +75,11 @@ export async function runFile(job: Job, { seed, pausesServers = false }: RunOpti
   leftMounts.push(...unmountBelow(directory));
   const output = readFileSync(outputPath, "utf8");
   const report = existsSync(reportPath) ? parseJunit(readFileSync(reportPath, "utf8")) : null;
+  if (hasDisk) await unmountScratchDisk(directory);
   // Never delete through a mount that could not be detached.
   if (mountsBelow(directory).length === 0) rmSync(directory, { recursive: true, force: true });
+  const cpuSeconds = meter?.end();
   if (aborted) return null;
   const judgement = judge({ report, output, status, signal: child.signalCode, overran: stopped, leftMounts, leftProcesses });
-  return { ...judgement, name: job.name, seconds: (performance.now() - begin) / 1000, output };
+  return { ...judgement, name: job.name, seconds: (performance.now() - begin) / 1000, cpuSeconds, output };
 }

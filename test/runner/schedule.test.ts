@@ -1,3 +1,4 @@
+// @needs root, mkfs.ext4
 /** The runner on small test files, each with one kind of fault. */
 import { afterAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
@@ -43,7 +44,7 @@ function fixture(name: string, body: string, more: Partial<Job> = {}): Fixture {
     ${body}`,
   );
   const lines = (file: string): string[] => (existsSync(file) ? readFileSync(file, "utf8").trimEnd().split("\n") : []);
-  const job = { name, path, env: process.env, timeoutMs: 600_000, ...more };
+  const job = { name, path, env: process.env, timeoutMs: 600_000, expectedSeconds: 1, ...more };
   return { ...job, notes: () => lines(notes), runs: () => lines(runs).length };
 }
 
@@ -99,7 +100,7 @@ test("a third file starts while the first two wait and a core is idle", async ()
   expect(await runAll(jobs, { hasCapacity: () => Bun.sleep(50).then(() => true) })).toMatchObject({ ok: true, last: "3 passed, 0 failed" });
 });
 
-test("a background file runs at a lower priority, in addition to the others, and its failure counts", async () => {
+test("a background file starts first, runs at a lower priority, and its failure counts", async () => {
   const notesPriority = 'note(require("node:os").getPriority());';
   const background = fixture("background", notesPriority + WRONG, { isBackground: true });
   const jobs = [fixture("a", waitsFor(background)), fixture("b", waitsFor(background)), background];
@@ -149,6 +150,14 @@ test("a leaked mount and a leaked process fail the run and are removed", async (
   expect((await run("cat", [`/proc/${pid}/cmdline`])).stdout).toBe("");
 });
 
+test("a file gets a scratch disk, which is gone afterwards", async () => {
+  const notesDisk = 'note(process.env.TMPDIR); note(Bun.spawnSync(["findmnt", "-no", "FSTYPE", process.env.TMPDIR]).stdout);';
+  const file = fixture("disk", notesDisk + PASSES);
+  const { ok } = await runAll([file], { usesScratchDisks: true, measuresCpu: true });
+  const [path = "", type] = file.notes();
+  expect({ ok, type, exists: existsSync(path) }).toEqual({ ok: true, type: "ext4", exists: false });
+});
+
 test("a file that exceeds its time limit fails", async () => {
   const { ok, last, text } = await runAll([fixture("hangs", HANGS, { timeoutMs: 300 })]);
   expect(text).toContain("hangs: stopped at the time limit for one file");
@@ -173,7 +182,7 @@ test("--pause-servers stops and continues a file's server", async () => {
 
 test("the concurrency grows with the cores, as far as the memory allows", () => {
   const GIB = 2 ** 30;
-  expect(concurrencyFor(2, 24 * GIB)).toEqual({ always: 2, whileIdle: 3 });
+  expect(concurrencyFor(2, 24 * GIB)).toEqual({ always: 3, whileIdle: 5 });
   expect(concurrencyFor(64, 512 * GIB)).toEqual({ always: 32, whileIdle: 48 });
   expect(concurrencyFor(64, 32 * GIB)).toEqual({ always: 8, whileIdle: 12 });
 });
@@ -181,6 +190,8 @@ test("the concurrency grows with the cores, as far as the memory allows", () => 
 test.each([
   [["--quik"], {}, "test: unknown option --quik; see scripts/test --help\n"],
   [["--quick", "--long"], {}, "test: --quick and --long exclude each other; give one\n"],
+  [["--shard", "3/2"], {}, "test: --shard 3/2: give I/N with I from 1 to N, and N below 1000, such as 2/4\n"],
+  [["--shard=0/2"], {}, "test: --shard 0/2: give I/N with I from 1 to N, and N below 1000, such as 2/4\n"],
   [[], { KISEKI_TEST_SEED: "-1" }, "test: KISEKI_TEST_SEED=-1: give a whole number of at most 15 digits\n"],
 ])("scripts/test refuses %j %j with one line", async (args, env, stderr) => {
   expect(await run(join(REPO, "scripts/test"), args, { env })).toEqual({ status: 2, stdout: "", stderr });

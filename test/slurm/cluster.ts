@@ -1,3 +1,4 @@
+// @needs slurmctld
 /** A real Slurm cluster (boot.sh), configured with the lines that docs/use/SLURM.md gives. */
 import { copyFileSync, cpSync, existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

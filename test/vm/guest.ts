@@ -1,3 +1,4 @@
+// @needs qemu-system-x86_64
 /** Builds a guest from Debian's packages: a kernel, an initramfs, and for another architecture the programs. Guests are cached. */
 import { chmodSync, copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";

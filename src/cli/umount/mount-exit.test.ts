@@ -1,3 +1,4 @@
+// @needs python3
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { hasThreads, startTicksOf } from "#common/process/system/start-ticks.ts";

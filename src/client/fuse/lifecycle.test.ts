@@ -1,3 +1,4 @@
+// @needs gcc, fusermount3
 /** Mounting and unmounting, also while requests are waiting. */
 import { expect, test } from "bun:test";
 import * as fs from "node:fs";

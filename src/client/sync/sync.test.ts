@@ -1,3 +1,4 @@
+// @needs find
 /** The engine in this process, where a test can act at an exact moment of a run. test/datasets/sync*.test.ts run the command. */
 
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";

@@ -1,3 +1,4 @@
+// @needs root
 import { expect, test } from "bun:test";
 import { chownSync, closeSync, mkdtempSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,3 +1,4 @@
+// @needs etcd, etcdctl
 /** Three etcd members, each in its own process, with the shortest timeouts that one machine allows. Clients need a certificate. */
 
 import { writeFileSync } from "node:fs";

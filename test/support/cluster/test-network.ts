@@ -1,3 +1,4 @@
+// @needs root, ip, tc
 /**
  * Hosts on one switch, each in its own network namespace, with faults between them. The test itself can always reach every host. Files are
  * shared, so any host's mount is usable from everywhere.

@@ -1,3 +1,4 @@
+// @needs chromium
 /** Debian's Chromium in headless mode, driven by the DevTools protocol (https://chromedevtools.github.io/devtools-protocol). */
 
 import { existsSync, readFileSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs build, root, FUSE
 /** A mount for tests: `kiseki mount --foreground` on a directory of its own. Touch its files only from child processes: see run.ts. */
 
 import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";

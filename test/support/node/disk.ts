@@ -1,3 +1,4 @@
+// @needs root, mkfs.ext4, cc
 /** Small private disks for a node: ext4 in a file on a loop device, and a disk that fails on demand. */
 
 import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs build
 /** A storage node for tests: `kiseki serve` on a directory and port of its own. */
 
 import { existsSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";

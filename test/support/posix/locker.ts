@@ -1,3 +1,4 @@
+// @needs python3
 /** A process that opens, locks, reads and writes files on command, for tests of contending processes. */
 import { Dialog } from "../run.ts";
 

@@ -1,3 +1,4 @@
+// @needs python3
 /** Runs Python snippets (see posix_lab.py) on a mount and on a local directory, and expects the same from both. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync } from "node:fs";

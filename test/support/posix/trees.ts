@@ -1,3 +1,4 @@
+// @needs setfattr
 /** Directory trees with every kind of entry, and the properties that a copy must preserve. */
 import { createHash } from "node:crypto";
 import { chmodSync, linkSync, lutimesSync, mkdirSync, symlinkSync, truncateSync, utimesSync, writeFileSync } from "node:fs";

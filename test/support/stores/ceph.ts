@@ -1,3 +1,4 @@
+// @needs ceph-mon
 /** A real object store for tests: scripts/test-ceph, in a directory and on ports of its own, ended with the test file. */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";

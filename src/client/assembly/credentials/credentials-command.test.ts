@@ -1,3 +1,4 @@
+// @needs pgrep
 import { expect, test } from "bun:test";
 import { until } from "#test/support/deadline.ts";
 import { runCredentialsCommand } from "./credentials-command.ts";

@@ -1,3 +1,4 @@
+// @needs root
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { blockProtection } from "#client/crypto/block-protection.ts";

@@ -1,3 +1,4 @@
+// @needs root
 /** If a cache's directories are replaced by other directories or by links, only the cache itself is wiped. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import {

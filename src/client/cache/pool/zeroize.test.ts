@@ -1,3 +1,4 @@
+// @needs root, strace
 import { afterAll, afterEach, beforeEach, expect, test } from "bun:test";
 import {
   closeSync,

@@ -1,3 +1,4 @@
+// @needs libfuse3-dev
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { libfuseFromBytes, loadLibfuse } from "./libfuse-path.ts";

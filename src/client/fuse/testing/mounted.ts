@@ -1,3 +1,4 @@
+// @needs root, FUSE
 /** Starts testing/server.ts in a child process and talks to it. */
 
 import { dlopen, ptr, read } from "bun:ffi";

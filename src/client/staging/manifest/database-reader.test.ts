@@ -1,3 +1,4 @@
+// @needs python3
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readlinkSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,3 +1,4 @@
+// @needs libfabric-dev
 /** A thread's fabric and a sink, for tests with real nodes in the same process. */
 
 import { createHash } from "node:crypto";

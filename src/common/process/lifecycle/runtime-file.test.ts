@@ -1,3 +1,4 @@
+// @needs python3
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { until } from "#test/support/deadline.ts";

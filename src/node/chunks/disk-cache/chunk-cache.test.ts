@@ -1,3 +1,4 @@
+// @needs root
 /** The node's disk cache in front of an object store: which reads reach the store, and that every read returns the store's bytes. */
 import { afterAll, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// @needs kernel feature
 import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { closeSync, constants, fsyncSync, mkdtempSync, openSync, rmSync, writeSync } from "node:fs";

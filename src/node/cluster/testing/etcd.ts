@@ -1,3 +1,4 @@
+// @needs etcd
 /** For tests: an etcd of one member, which does not sync, and the file of a cluster on it. */
 
 import { mkdirSync } from "node:fs";

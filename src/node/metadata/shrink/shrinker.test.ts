@@ -1,3 +1,4 @@
+// @needs fallocate
 /** A database returns the space of deleted records while it is in use, and keeps all others. */
 
 import { Database } from "bun:sqlite";
