@@ -34,6 +34,8 @@ async function work(): Promise<void> {
 /** The layout fits a phone: the page is never wider than the window. */
 const FITS = "document.documentElement.scrollWidth <= innerWidth";
 const LINES = "document.querySelectorAll('.uplot canvas').length";
+/** The first chart's legend shows a rate. A rate needs two samples, so right after loading one of them is from the server's history. */
+const HAS_RATE = "/written:?\\s*[\\d.]+ \\S+\\/s/.test(document.querySelector('.u-legend').textContent)";
 /** Collects the labels of the time axes in `drawings`, one list for each time that a chart is drawn. */
 const RECORD_TIME_LABELS = `{
   window.drawings = [[]];
@@ -48,11 +50,10 @@ test("a mount's dashboard draws its charts, names no file, fits a phone, and can
   expect((await kiseki(["stage", "--dataset", `/${SECRET_NAME}`, "--cache-dir", mount.cacheDir])).status).toBe(0);
   const page = await BrowserPage.open(`http://127.0.0.1:${mountPort}/`, WIDE);
   await page.until(`${LINES} === 4`);
+  expect(await page.value(HAS_RATE)).toBe(true);
   await page.value(RECORD_TIME_LABELS);
   expect(await page.value("document.getElementById('health').textContent")).toBe("All is well.");
   await work();
-  // Rates need two samples.
-  await page.until("/written:?\\s*[\\d.]+ \\S+\\/s/.test(document.querySelector('.u-legend').textContent)");
   const text = String(await page.value("document.body.innerText"));
   expect(text).toContain(mount.path);
   expect(text).toMatch(/complete\s+1\s+[\d.]+ MiB/);
@@ -86,6 +87,7 @@ test("a node's dashboard lists tenants, namespaces and clients, follows the syst
   const page = await BrowserPage.open(`http://localhost:${nodePort}/`, WIDE);
   await page.prefer("dark");
   await page.until(`${LINES} === 4`);
+  expect(await page.value(HAS_RATE)).toBe(true);
   await page.until("document.documentElement.dataset.theme === 'dark'");
   expect(await page.value("[...document.querySelectorAll('#tables h2')].map((title) => title.textContent).join()")).toBe(
     "Tenants,Namespaces,Clients",
@@ -117,7 +119,7 @@ test("a dashboard that other machines can reach requires a token, and prompts fo
   writeFileSync(file, `${token}\n`, { mode: 0o600 });
   expect(statSync(file).mode & 0o77).toBe(0);
   expect(await kiseki([...command, "--http-token-file", file])).toMatchObject({ status: 0, stderr: "" });
-  for (const path of ["", "data", "metrics", "page.js"]) {
+  for (const path of ["", "data", "history", "metrics", "page.js"]) {
     const url = `http://127.0.0.1:${port}/${path}`;
     const without = await fetch(url);
     expect(without.status).toBe(401);

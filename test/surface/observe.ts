@@ -23,7 +23,7 @@ const add = (found: readonly string[]): void => {
 const [NODE_PORT, MOUNT_PAGE_PORT, NODE_PAGE_PORT, METRICS_PORT, UNUSED_PORT] = [9100, 9401, 9402, 9403, 9404];
 const NODE = `--data-addr 127.0.0.1:${NODE_PORT} --credentials t.json`;
 const CACHE = `--cache-dir ${process.cwd()}/cache`;
-const PAGE_ROUTES = ["GET /", "GET /page.js", "GET /page.css", "GET /data", "GET /metrics"];
+const PAGE_ROUTES = ["GET /", "GET /page.js", "GET /page.css", "GET /data", "GET /history", "GET /metrics"];
 /** POST bodies are invalid on purpose: the response proves the route, and nothing is changed. /wipe takes no body, so it comes last. */
 const MOUNT_ROUTES = [
   ...["/stats", "/metrics", "/status", "/settings", "/activity", "/quota", "/profile?ms=1", "/file?ino=1"].map((path) => `GET ${path}`),

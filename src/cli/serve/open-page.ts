@@ -7,7 +7,7 @@ import type { Logger } from "#common/log.ts";
 import { readCluster } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { Address } from "#common/protocol/address.ts";
-import { nodePage } from "#node/monitoring/node-page.ts";
+import { nodeCounters, nodePage } from "#node/monitoring/node-page.ts";
 import type { StorageNode } from "#node/storage-node.ts";
 import type { ServeOptions } from "./options.ts";
 
@@ -30,6 +30,7 @@ export async function openPage(address: Address, options: ServeOptions, node: St
         // Loaded on first use, because most nodes are never scraped.
         metrics: async () => (await import("#node/monitoring/node-metrics.ts")).nodeMetrics(node.view),
         data: () => nodePage(node.view),
+        counters: () => nodeCounters(node.view),
         presentCa: () => ca.cert,
         isRevoked: (serial) => node.isRevoked(serial),
         onError: (error) => logger.error({ err: error }, "a dashboard request failed"),

@@ -3,15 +3,20 @@
  * computes rates. It contains no file names or keys.
  */
 
-export interface PageData {
+export interface PageData extends PageCounters {
   readonly kind: "mount" | "node";
   /** The mountpoint, or the cluster. */
   readonly name: string;
   readonly version: string;
-  /** Milliseconds since 1970. */
-  readonly startedAt: number;
   /** Empty when healthy. */
   readonly problems: readonly string[];
+  readonly tables: readonly PageTable[];
+}
+
+/** The figures from which the charts are drawn. */
+export interface PageCounters {
+  /** Milliseconds since 1970. */
+  readonly startedAt: number;
   readonly readBytes: number;
   readonly writtenBytes: number;
   /** Latencies of a mount's FUSE requests or a node's client requests: counts for each bucket of LATENCY_BOUNDS_SECONDS, and beyond. */
@@ -20,7 +25,12 @@ export interface PageData {
   readonly cache: { readonly hits: number; readonly misses: number } | null;
   /** Usage and capacity of each cache or store. */
   readonly space: readonly { readonly name: string; readonly usedBytes: number; readonly totalBytes: number }[];
-  readonly tables: readonly PageTable[];
+}
+
+/** An element of GET /history. It has an age instead of a time, because the browser's clock may differ. */
+export interface PageSample {
+  readonly ageMs: number;
+  readonly counters: PageCounters;
 }
 
 export interface PageTable {

@@ -16,7 +16,12 @@ test("only this CA's operators are admitted, and a silent connection does not de
   writeFileSync(certificateFile, page.key + page.cert + ca.cert, { mode: 0o600 });
   const port = await freePort();
   const errors: Error[] = [];
-  const source = { metrics: async () => "numbers", data: () => ({}) as never, onError: (error: Error) => void errors.push(error) };
+  const source = {
+    metrics: async () => "numbers",
+    data: () => ({}) as never,
+    counters: () => ({}) as never,
+    onError: (error: Error) => void errors.push(error),
+  };
   let server = servePage({ host: "127.0.0.1", port, tokenFile: null, certificateFile }, source);
   const ask = async (identity: CertificateAndKey | null): Promise<string> => {
     const tls = { ca: ca.cert, ...identity };

@@ -2,14 +2,15 @@
  * The read-only HTTP server of the dashboard and of /metrics, for mounts and nodes.
  *
  * Each request passes the checks of access.ts. With a certificate, secure-page.ts serves it over HTTPS. The build bundles browser/ into the
- * binary, and that script polls GET /data (page-data.ts) and draws the charts.
+ * binary, and that script fetches GET /history once, polls GET /data (page-data.ts), and draws the charts.
  */
 import { readFileSync } from "node:fs";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { isLoopback } from "#common/config/loopback.ts";
 import { CA_REPLACED, isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { type AccessRules, type Refusal, readToken, refusalOf } from "./access.ts";
-import type { PageData } from "./page-data.ts";
+import { CounterHistory } from "./history.ts";
+import type { PageCounters, PageData } from "./page-data.ts";
 import { readPageIdentity, serveSecurely } from "./secure-page.ts";
 
 /** Copied from prom-client, which is loaded only for a scrape. */
@@ -41,7 +42,9 @@ export interface PageOptions {
 export interface PageSource {
   metrics(): Promise<string>;
   data(): MaybePromise<PageData>;
-  /** A request failed. */
+  /** The counters are sampled while nobody watches, so this must be cheap. */
+  counters(): PageCounters;
+  /** A request or a sample failed. */
   onError(error: Error): void;
   /** The certificate of the cluster's present CA, in PEM. */
   presentCa?(): string;
@@ -55,7 +58,17 @@ export interface PageServer {
 }
 
 /** @throws Error, one line, if the address cannot be bound, a file is unreadable, or a public address has no token or certificate */
-export function servePage({ host, port, tokenFile, certificateFile }: PageOptions, source: PageSource): PageServer {
+export function servePage(options: PageOptions, source: PageSource): PageServer {
+  const server = listen(options, source, () => JSON.stringify(history.list()));
+  const history = new CounterHistory(source.counters, (error) => report(source, error));
+  const close = (): Promise<void> => {
+    history.stop();
+    return server.close();
+  };
+  return { port: server.port, close };
+}
+
+function listen({ host, port, tokenFile, certificateFile }: PageOptions, source: PageSource, history: () => string): PageServer {
   if (tokenFile === null && certificateFile === null && !isLoopback(host)) {
     throw new Error(`${host} can be reached from other machines: give a token file or a certificate, or use 127.0.0.1`);
   }
@@ -65,6 +78,7 @@ export function servePage({ host, port, tokenFile, certificateFile }: PageOption
     ["/page.js", ["text/javascript; charset=utf-8", () => asset("js")]],
     ["/page.css", ["text/css; charset=utf-8", () => asset("css")]],
     ["/data", ["application/json", async () => JSON.stringify(await source.data())]],
+    ["/history", ["application/json", history]],
     ["/metrics", [METRICS_CONTENT_TYPE, () => source.metrics()]],
   ]);
   const response = async (request: Request, isOperator: boolean): Promise<Response> => {
@@ -76,7 +90,7 @@ export function servePage({ host, port, tokenFile, certificateFile }: PageOption
     try {
       return new Response(await body(), { headers: { ...HEADERS, "content-type": type } });
     } catch (error) {
-      source.onError(error instanceof Error ? error : new Error(String(error)));
+      report(source, error);
       return new Response("internal error; see the log\n", { status: 500, headers: HEADERS });
     }
   };
@@ -104,6 +118,10 @@ export function servePage({ host, port, tokenFile, certificateFile }: PageOption
     fetch: (request) => response(request, false),
   });
   return { port: server.port ?? port, close: async () => void (await server.stop(true)) };
+}
+
+function report(source: PageSource, error: unknown): void {
+  source.onError(error instanceof Error ? error : new Error(String(error)));
 }
 
 const REFUSALS: Readonly<Record<Refusal, readonly [status: number, text: string]>> = {

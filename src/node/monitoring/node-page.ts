@@ -1,6 +1,6 @@
 /** The data of the node's dashboard. */
 
-import type { PageData, PageTable } from "#common/dashboard/page-data.ts";
+import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { clusterTables } from "#node/cluster/status/tables.ts";
 import { serverTables, withServers } from "#node/serving/child-servers/server-view.ts";
@@ -15,26 +15,33 @@ const NAMESPACES_MAX = 50;
 const PUTS = ["chunkPut", "rdmaPut"];
 const GETS = ["chunkGet", "rdmaGet"];
 
-export async function nodePage(node: ViewedNode): Promise<PageData> {
-  await Promise.all([node.servers.refresh(), node.grants.refresh()]);
-  const tenants = tenantNumbers(node);
-  const operations = mergeOperations(tenants.map((tenant) => tenant.operations));
+export function nodeCounters(node: ViewedNode): PageCounters {
+  const operations = mergeOperations([...node.tenants.values()].map(({ times }) => times.snapshot()));
   const bytes = (names: readonly string[]): number => names.reduce((sum, name) => sum + (operations[name]?.bytes ?? 0), 0);
   const { counts, requests } = withServers(node.servers);
   const disk = diskOf(node);
+  return {
+    // The start time must not vary, because the dashboard takes a new one for a restart.
+    startedAt: Math.round(performance.timeOrigin),
+    readBytes: bytes(GETS) + counts.carriedOutBytes,
+    writtenBytes: bytes(PUTS) + counts.carriedInBytes,
+    latency: latencyOf([...Object.values(operations), ...Object.values(requests)]),
+    cache: null,
+    space: [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
+  };
+}
+
+export async function nodePage(node: ViewedNode): Promise<PageData> {
+  await Promise.all([node.servers.refresh(), node.grants.refresh()]);
+  const tenants = tenantNumbers(node);
   const clients = lastingClients(node);
   const cluster = node.monitor.view();
   return {
     kind: "node",
     name: cluster === null ? node.cluster : `${cluster.node} of ${node.cluster}`,
     version: node.version,
-    startedAt: Math.round(Date.now() - process.uptime() * 1_000),
     problems: problemsOf(node, cluster),
-    readBytes: bytes(GETS) + counts.carriedOutBytes,
-    writtenBytes: bytes(PUTS) + counts.carriedInBytes,
-    latency: latencyOf([...Object.values(operations), ...Object.values(requests)]),
-    cache: null,
-    space: [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
+    ...nodeCounters(node),
     tables: [
       ...(cluster === null ? [] : clusterTables(cluster)),
       ...serverTables(node.servers),

@@ -16,7 +16,7 @@ import { runtimeSocketPath } from "#common/process/lifecycle/runtime-file.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { VERSION } from "#common/version.ts";
 import { healthOf } from "./mount-health.ts";
-import { mountPage } from "./mount-page.ts";
+import { mountCounters, mountPage } from "./mount-page.ts";
 import { reportOf } from "./mount-report.ts";
 import { type ViewedMount, viewOf } from "./mount-view.ts";
 import { userCommands } from "./user-commands.ts";
@@ -68,7 +68,7 @@ export function openMountControl(
   const servers: ControlServer[] = [];
   const ports: ControlServer[] = [];
   if (config.metricsAddress !== null) ports.push(openMetrics(config.metricsAddress, target, log));
-  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, mount.client, log));
+  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, { ...mount, identity }, log));
   const closePorts = async (): Promise<void> => {
     for (const port of ports.splice(0)) await port.close();
   };
@@ -102,7 +102,7 @@ function openPage(
   address: Address,
   { httpTokenPath, httpCertificatePath }: MountConfig,
   target: ControlTarget & { readonly mount: MountView },
-  { renewal }: ControlledMount["client"],
+  { client, watch, identity }: ViewedMount,
   log: Logger,
 ): ControlServer {
   try {
@@ -115,7 +115,8 @@ function openPage(
           const [stats, activity] = [target.stats(), target.mount.activity()];
           return mountPage(stats, activity, healthOf(stats, activity).problems);
         },
-        presentCa: () => renewal.tls.ca,
+        counters: () => mountCounters(target.stats(), { fuse: watch.times.snapshot(), startedAt: identity.startedAt }),
+        presentCa: () => client.renewal.tls.ca,
         onError: (error) => log.error({ err: error }, "a dashboard request failed"),
       },
     );

@@ -1,7 +1,7 @@
 /** The data of a mount's dashboard. */
 import type { MountActivity } from "#client/control/mount-view.ts";
 import type { CacheStats } from "#client/control/stats.ts";
-import type { PageData, PageTable } from "#common/dashboard/page-data.ts";
+import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import type { OpName } from "#common/protocol/messages.ts";
 
@@ -13,19 +13,16 @@ const PURPOSES: Readonly<Record<string, readonly OpName[]>> = {
 };
 const UPKEEP = "housekeeping";
 
-/** Bytes transferred by a FUSE operation. */
-const bytesOf = ({ fuse }: MountActivity, operation: string): number => fuse[operation]?.bytes ?? 0;
+/** The part of a mount's activity that the charts need. Gathering the rest visits every inode. */
+type ChartedActivity = Pick<MountActivity, "fuse" | "startedAt">;
 
-export function mountPage(cache: CacheStats, activity: MountActivity, problems: readonly string[]): PageData {
-  const { reads, l1, l2, datasets } = cache;
+/** Bytes transferred by a FUSE operation. */
+const bytesOf = ({ fuse }: ChartedActivity, operation: string): number => fuse[operation]?.bytes ?? 0;
+
+export function mountCounters({ reads, l1, l2 }: CacheStats, activity: ChartedActivity): PageCounters {
   const { all } = mergeOperations(Object.values(activity.fuse).map((one) => ({ all: one })));
-  const { address, version } = activity.node;
   return {
-    kind: "mount",
-    name: activity.mountpoint,
-    version: activity.version,
     startedAt: Date.parse(activity.startedAt),
-    problems,
     readBytes: bytesOf(activity, "read") + bytesOf(activity, "open"),
     writtenBytes: bytesOf(activity, "write"),
     latency: all?.latency.counts ?? [],
@@ -34,6 +31,18 @@ export function mountPage(cache: CacheStats, activity: MountActivity, problems: 
       { name: "memory cache", usedBytes: l1.bytes, totalBytes: l1.maxBytes },
       ...(l2 === null ? [] : [{ name: "disk cache", usedBytes: l2.bytes, totalBytes: l2.maxBytes }]),
     ],
+  };
+}
+
+export function mountPage(cache: CacheStats, activity: MountActivity, problems: readonly string[]): PageData {
+  const { datasets } = cache;
+  const { address, version } = activity.node;
+  return {
+    kind: "mount",
+    name: activity.mountpoint,
+    version: activity.version,
+    problems,
+    ...mountCounters(cache, activity),
     tables: [
       {
         title: "Mount",

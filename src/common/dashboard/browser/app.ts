@@ -1,5 +1,5 @@
 /** The dashboard's script: polls /data every two seconds, and renders it. */
-import type { PageData } from "../page-data.ts";
+import type { PageData, PageSample } from "../page-data.ts";
 import { Chart } from "./chart.ts";
 import { bytes, count, duration, milliseconds } from "./format.ts";
 import { tableElement } from "./table.ts";
@@ -48,7 +48,8 @@ function makeCharts({ kind, space }: PageData): Readonly<Record<keyof Charts, Ch
   return made;
 }
 
-function show(data: PageData, atMs: number): void {
+function show(data: PageData, history: readonly PageSample[], askedAtMs: number): void {
+  const atMs = Date.now();
   // A new node gains a space series with its first tenant. One that loses a series keeps its charts, with their points.
   if (series !== null && series.charts.space.length < data.space.length + 1) {
     series = charts = null;
@@ -56,6 +57,7 @@ function show(data: PageData, atMs: number): void {
   }
   series ??= new TimeSeries(data);
   charts ??= makeCharts(data);
+  series.addHistory(history, askedAtMs);
   series.add(data, atMs);
   for (const [name, chart] of Object.entries(charts)) chart.show(series.charts[name as keyof Charts]);
   document.title = `${data.name} · kiseki`;
@@ -82,11 +84,17 @@ function setHealth(state: "good" | "bad", text: string): void {
   if (health.textContent !== text) health.textContent = text;
 }
 
+async function fetchJson<T>(path: string): Promise<T> {
+  const response = await fetch(path, { signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) });
+  if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+  return (await response.json()) as T;
+}
+
 async function ask(): Promise<void> {
   try {
-    const response = await fetch("data", { signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) });
-    if (!response.ok) throw new Error(`HTTP status ${response.status}`);
-    show((await response.json()) as PageData, Date.now());
+    const askedAtMs = Date.now();
+    const history = series === null ? await fetchJson<PageSample[]>("history") : [];
+    show(await fetchJson<PageData>("data"), history, askedAtMs);
   } catch (error) {
     series?.gap(Date.now());
     setHealth("bad", `No response: the process has exited or the network is down. (${(error as Error).message})`);

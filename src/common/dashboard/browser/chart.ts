@@ -34,6 +34,10 @@ const tens = (_plot: uPlot, low: number | null, high: number | null): [number, n
 const timesOf = (plot: uPlot, times: number[]): string[] =>
   times.map((time) => (plot.valToPos(time, "x") < TIME_PX / 2 ? "" : timeOf(time)));
 
+/** The indexes of the values without a neighbour. No line reaches them, so they are drawn as dots. */
+const lonePoints = ({ data }: uPlot, line: number): number[] =>
+  Array.from(data[line] ?? []).flatMap((value, i, all) => (value != null && all[i - 1] == null && all[i + 1] == null ? [i] : []));
+
 /** Keeps only the ticks that are powers of ten. */
 const onlyTens = (_plot: uPlot, steps: number[]): (number | null)[] =>
   steps.map((step) => (Math.abs(Math.log10(step) - Math.round(Math.log10(step))) < 1e-6 ? step : null));
@@ -108,7 +112,7 @@ export class Chart {
             label,
             stroke: colour(COLOURS[i] ?? "--a"),
             width: 2,
-            points: { show: false },
+            points: { show: false, filter: lonePoints, fill: colour(COLOURS[i] ?? "--a") },
             value: (_plot: uPlot, value: number | null, at: number): string => this.#legend(value, at),
           })),
         ],

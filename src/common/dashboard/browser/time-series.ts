@@ -1,5 +1,5 @@
 /** Rates and quantiles of the last minutes, computed from polled counters. */
-import type { PageData } from "../page-data.ts";
+import type { PageCounters, PageSample } from "../page-data.ts";
 
 /** Two seconds apart: ten minutes. */
 const POINTS_MAX = 300;
@@ -28,14 +28,19 @@ export function quantileMs(counts: readonly number[], q: number): number | null 
 
 export class TimeSeries {
   readonly charts: Charts;
-  #before: { readonly atMs: number; readonly data: PageData } | null = null;
+  #before: { readonly atMs: number; readonly data: PageCounters } | null = null;
 
-  constructor(first: PageData) {
+  constructor(first: PageCounters) {
     const empty = (lines: number): Series => Array.from({ length: lines + 1 }, () => []);
     this.charts = { throughput: empty(2), latency: empty(2), cache: empty(1), space: empty(first.space.length) };
   }
 
-  add(data: PageData, atMs: number): void {
+  /** Adds the samples that the server took before `nowMs`. */
+  addHistory(samples: readonly PageSample[], nowMs: number): void {
+    for (const { counters, ageMs } of samples) this.add(counters, nowMs - ageMs);
+  }
+
+  add(data: PageCounters, atMs: number): void {
     const before = this.#before;
     this.#before = { atMs, data };
     // The process has restarted, which resets its counters.
@@ -61,7 +66,7 @@ export class TimeSeries {
   }
 }
 
-function hitShare({ cache }: PageData, { cache: before }: PageData): number | null {
+function hitShare({ cache }: PageCounters, { cache: before }: PageCounters): number | null {
   if (cache === null || before === null) return null;
   const [hits, misses] = [cache.hits - before.hits, cache.misses - before.misses];
   return hits + misses === 0 ? null : (100 * hits) / (hits + misses);
