@@ -4,6 +4,7 @@ import { closeSync, existsSync, mkdirSync, openSync, readdirSync, rmSync, statSy
 import { mkdir, open, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
+import { codeOf } from "#common/code-of.ts";
 import { replaceFile, syncPath } from "#common/process/replace-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
@@ -83,7 +84,7 @@ export class DirectoryStore implements BackupStore {
 
   async get(path: string): Promise<Uint8Array | null> {
     return await readFile(join(this.#root, path)).catch((error: unknown) => {
-      if (error instanceof Error && "code" in error && error.code === "ENOENT") return null;
+      if (codeOf(error) === "ENOENT") return null;
       throw error;
     });
   }

@@ -2,6 +2,7 @@
 
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
+import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
 import { directoryPlace } from "#node/chunks/nesting/place.ts";
@@ -65,7 +66,7 @@ export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
 }
 
 function isMissingFile(error: unknown): boolean {
-  return error instanceof Error && "code" in error && (error.code === "ENOENT" || error.code === "not_found");
+  return ["ENOENT", "not_found"].includes(codeOf(error));
 }
 
 /** "TENANT/NAMESPACE", "TENANT", or "" for everything. */

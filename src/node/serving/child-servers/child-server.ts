@@ -6,6 +6,7 @@
  */
 
 import { withTimeout } from "#common/async/timeout.ts";
+import { codeOf } from "#common/code-of.ts";
 import type { Logger } from "#common/log.ts";
 import { processNumbers } from "#common/metrics/prometheus-page.ts";
 import { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
@@ -185,7 +186,7 @@ async function listenOnFirstFree(
         await listener.listen(port, tls);
         return listener.port;
       } catch (error) {
-        if (!(error instanceof Error && "code" in error && error.code === "EADDRINUSE")) throw error;
+        if (codeOf(error) !== "EADDRINUSE") throw error;
         if (left > 1) await Bun.sleep(PORT_PAUSE_MS);
       }
     }
