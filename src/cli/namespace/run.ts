@@ -66,7 +66,8 @@ function timeOf(seconds: number): string {
 function keepSecondsOf(text: string): number {
   const ms = parseDuration(text, null);
   if (ms === null && parseSeconds(text) !== null) {
-    throw new CommandError(ExitStatus.usage, `--keep ${text}: the number needs a unit, such as ${text}d or ${text}h; nothing was deleted`);
+    const examples = Number(text) <= KEEP_MAX_DAYS ? `${text}d or ${text}h` : "12h or 30d";
+    throw new CommandError(ExitStatus.usage, `--keep ${text}: the number needs a unit, such as ${examples}; nothing was deleted`);
   }
   if (ms === null || ms > KEEP_MAX_DAYS * DAY_MS) {
     throw new CommandError(ExitStatus.usage, `--keep ${text}: expected a time of at most ${KEEP_MAX_DAYS} days, such as 12h or 30d`);

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { homedir } from "node:os";
 import { ConfigError } from "./config-error.ts";
-import { resolveMountConfig } from "./mount-config.ts";
-import { type GivenOption, longOption, type MountOptionName } from "./mount-options.ts";
+import { GivenOptions, resolveMountConfig } from "./mount-config.ts";
+import { type GivenOption, longOption, MOUNT_OPTIONS, type MountOptionName } from "./mount-options.ts";
 
 type Texts = Partial<Record<MountOptionName, string>>;
 
@@ -124,6 +124,24 @@ test("namespaces and addresses given several times in one layer add up", () => {
   expect(config.namespaces).toEqual(["a", "b"]);
   expect(config.dataAddresses.map(({ host }) => host)).toEqual(["n1", "n2"]);
   expect(resolved({ namespace: "all" }).namespaces).toBe("all");
+});
+
+test("every example in an option's error is valid for that option", () => {
+  const errorOf = (name: MountOptionName, text: string): string => {
+    try {
+      new GivenOptions([options({ [name]: text })]).require(name);
+      return "";
+    } catch (error) {
+      return (error as ConfigError).message;
+    }
+  };
+  const examples = MOUNT_OPTIONS.flatMap(({ name }) => {
+    const listed = /such as (.+?)(?: for .*)?, got/.exec(errorOf(name, "../?"))?.[1];
+    return listed?.split(/,? or |, /).map((text) => ({ name, text })) ?? [];
+  });
+  expect(examples).toContainEqual({ name: "max_readahead", text: "128K" });
+  expect(examples.length).toBeGreaterThan(25);
+  expect(examples.map(({ name, text }) => errorOf(name, text)).filter((error) => error !== "")).toEqual([]);
 });
 
 test.each([

@@ -198,8 +198,8 @@ function oneOf<const T extends readonly string[]>(words: T) {
 }
 
 const flag = text("true or false", parseBoolean);
-const size = (min: number, max: number) =>
-  text(`a size from ${formatSize(min)} to ${formatSize(max)}, such as 256M or 50G`, (value) => inRange(parseSize(value), min, max));
+const size = (min: number, max: number, example = "256M or 50G") =>
+  text(`a size from ${formatSize(min)} to ${formatSize(max)}, such as ${example}`, (value) => inRange(parseSize(value), min, max));
 const durationIn = (unit: string, unitMs: number, max: number, example: string) =>
   text(`${unit} from 0 to ${max}, or a time such as ${example}`, (value) => inRange(parseDurationIn(value, unitMs), 0, max));
 const seconds = text(`a time from 0 to ${TTL_MAX_MS / 1000} seconds, such as 5, 0.5 or 250ms`, (value) =>
@@ -259,7 +259,7 @@ const SCHEMAS = {
   cache_dir_max: size(0, L2_MAX_BYTES),
   cache_encryption: text("on or off", parseBoolean),
   cache_pool_id: text("32 hexadecimal digits", (value) => (/^[0-9a-f]{32}$/i.test(value) ? value.toLowerCase() : null)),
-  max_readahead: size(0, READ_AHEAD_MAX_BYTES),
+  max_readahead: size(0, READ_AHEAD_MAX_BYTES, "128K"),
   transfer_workers: text(`a number of threads from 1 to ${TRANSFER_WORKERS_MAX}`, (value) =>
     /^\d+$/.test(value) ? inRange(Number(value), 1, TRANSFER_WORKERS_MAX) : null,
   ),
