@@ -64,6 +64,7 @@ test("info shows small files, directories, links and staged files; a missing pat
     { type: "file", size: "6", chunks: 0, inlineBytes: 6 },
     { type: "symlink", size: "5" },
   ]);
+  expect((await kiseki(["info", at("set")])).stdout).toStartWith(`${at("set")}  directory`);
   await runOk("dd", ["if=/dev/urandom", `of=${at("set/big")}`, "bs=1M", "count=1"]);
   expect((await kiseki(["stage", "--dataset", "/set", "--cache-dir", mount.cacheDir])).status).toBe(0);
   expect(await responses(["info", at("set/big")])).toMatchObject([{ staged: "/set", diskBytes: MIB }]);
@@ -99,7 +100,7 @@ test("du counts hard-linked files once, and distinguishes holes from stored data
     { path: at("tree"), bytes: 12 * MIB, storedBytes: 2 * MIB, files: 2, folders: 3 },
   ]);
   expect((await kiseki(["du", "-h", at("tree")])).stdout).toBe(
-    `    SIZE   STORED  FILES  FOLDERS  PATH\n12.0 MiB  2.0 MiB      2        3  ${at("tree")}\n`,
+    `    SIZE   STORED  FILES  DIRS  PATH\n12.0 MiB  2.0 MiB      2     3  ${at("tree")}\n`,
   );
   expect((await kiseki(["du", "-d", "x", at("tree")])).status).toBe(2);
 });

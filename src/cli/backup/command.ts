@@ -46,7 +46,7 @@ export function registerBackup(program: Command): void {
       "--in-place",
       "restore a lost node from the metadata backup in its object store, without copying chunks; --from is the node's --chunks",
     )
-    .option("--ca <dir>", "with --in-place: a copy of the lost node's pki directory")
+    .option("--ca <dir>", "with --in-place: a copy of the lost node's pki directory, whose key decrypts the backup")
     .option(
       "--ceph-conf <file>",
       "with --in-place or --chunks: Ceph configuration file that names the keyring (default: /etc/ceph/ceph.conf)",

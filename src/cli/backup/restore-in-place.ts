@@ -28,8 +28,9 @@ export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] 
 /** @throws CommandError, NodeError, and system errors */
 export async function restoreInPlace(options: RestoreOptions): Promise<void> {
   const { from, dataDir, ca, revocationsFrom = [] } = options;
-  if (dataDir === undefined || ca === undefined || options.backup !== undefined)
-    throw new UsageError("--in-place needs --data-dir DIR and --ca DIR, and takes no --backup");
+  if (dataDir === undefined || options.backup !== undefined) throw new UsageError("--in-place needs --data-dir DIR, and takes no --backup");
+  if (ca === undefined)
+    throw new UsageError("--in-place: only the lost node's CA key decrypts its backup; give your copy of its pki directory with --ca DIR");
   if (!/^(s3|rados):\/\//.test(from))
     throw new CommandError(
       ExitStatus.usage,

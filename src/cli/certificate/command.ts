@@ -34,7 +34,7 @@ Examples:
     .description(
       "Issue a client certificate for a person or Prometheus. It gives access to every dashboard of the cluster, but not to tenant data.",
     )
-    .argument("<name>", "name of the holder, which browsers display")
+    .argument("<name>", "name of the person or service, which browsers display")
     .requiredOption(...OUT)
     .option("--days <n>", "validity in days", "365")
     .action(async (name: string, options: CertificateOptions) => {

@@ -50,7 +50,7 @@ function tableOf(found: readonly (Usage | OwnerUsage)[], { human = false, byOwne
       printablePath(usage.path),
     ],
   );
-  const figures = ["SIZE", "STORED", ...(physical ? ["PHYSICAL"] : []), "FILES", "FOLDERS"];
+  const figures = ["SIZE", "STORED", ...(physical ? ["PHYSICAL"] : []), "FILES", "DIRS"];
   return columns([[...figures, ...(byOwner ? ["OWNER"] : []), "PATH"], ...rows], (column) => column >= figures.length);
 }
 

@@ -1,13 +1,13 @@
 /** Declares `kiseki fsck`. */
 
 import { type Command, Option } from "commander";
+import { withDataDir } from "../shared/options/ca-options.ts";
 import { completeNodeOptions, passphraseCommandOption } from "../shared/options/node-options.ts";
 import { namesLocation, PLACE_HELP } from "../shared/places/syntax.ts";
 import type { FsckOptions } from "./options.ts";
 
 export function registerFsck(program: Command): void {
-  program
-    .command("fsck")
+  withDataDir(program.command("fsck"))
     .description(
       "Check a namespace for corruption. Verifies every record, name and count, also in its snapshots, while the namespace stays in use. Exits with 1 if it finds corruption.",
     )

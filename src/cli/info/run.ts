@@ -25,7 +25,8 @@ function linesOf(path: string, told: FileInfo, isMounted: boolean): string[] {
   const ofMount = (line: string): string[] => (isMounted ? [line] : []);
   const { type, fileId, inode, namespace, size, entries } = told;
   const lines = [
-    `${printablePath(path)}  ${type}`,
+    // The JSON output keeps "folder", because it is a released value.
+    `${printablePath(path)}  ${type === "folder" ? "directory" : type}`,
     `  inode        ${inode} in namespace ${namespace}, file id ${fileId}`,
     ...ofMount(`  lease        ${leaseOf(told)}`),
     ...ofMount(`  open         ${told.openCount === 0 ? "no" : counted(told.openCount, "time")}`),

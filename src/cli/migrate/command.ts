@@ -1,5 +1,6 @@
 /** Declares `kiseki migrate`. */
 import type { Command } from "commander";
+import { withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { MigrateOptions } from "./options.ts";
 
@@ -7,7 +8,7 @@ export function registerMigrate(program: Command): void {
   const migrate = program
     .command("migrate")
     .description("Convert a tenant from data format 1. The conversion is in place. After an interruption, run it again to resume.");
-  withNodeOptions(migrate)
+  withNodeOptions(withDataDir(migrate))
     .option("--accept-corrupt", "continue past corrupt records and chunks, which stay unreadable (default: stop at the first)")
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki migrate --data-addr node1:9100 --credentials acme.json")

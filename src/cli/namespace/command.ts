@@ -1,11 +1,12 @@
 /** Declares `kiseki namespace`. */
 import type { Command } from "commander";
-import { withCaOptions } from "../shared/options/ca-options.ts";
+import { withCaOptions, withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { ChangeNamespaceOptions, CreateNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
 
 export function registerNamespace(program: Command): void {
   const namespace = program.command("namespace").description("Create and manage the namespaces of a tenant.");
+  const subcommand = (name: string): Command => withNodeOptions(withDataDir(namespace.command(name)));
   withNodeOptions(
     withCaOptions(namespace.command("create"), "pki directory of a node; needed to set limits, unless the credentials are an issuer's", {
       connects: true,
@@ -22,33 +23,28 @@ export function registerNamespace(program: Command): void {
       const { createNamespaceCommand } = await import("./create.ts");
       await createNamespaceCommand(name, options);
     });
-  withNodeOptions(namespace.command("list").description("List the namespaces."))
+  subcommand("list")
+    .description("List the namespaces.")
     .option("--deleted", "list the deleted namespaces that can still be restored, and until when")
     .option("--json", "print one JSON object per namespace")
     .action(async (options: ListNamespacesOptions) => {
       const { listNamespacesCommand } = await import("./run.ts");
       await listNamespacesCommand(options);
     });
-  withNodeOptions(
-    namespace
-      .command("rename")
-      .description("Rename a namespace. Running mounts are not affected.")
-      .argument("<name>")
-      .argument("<new-name>"),
-  )
+  subcommand("rename")
+    .description("Rename a namespace. Running mounts are not affected.")
+    .argument("<name>")
+    .argument("<new-name>")
     .option("--json", "print JSON")
     .action(async (name: string, newName: string, options: ChangeNamespaceOptions) => {
       const { renameNamespaceCommand } = await import("./run.ts");
       await renameNamespaceCommand(name, newName, options);
     });
-  withNodeOptions(
-    namespace
-      .command("delete")
-      .description(
-        "Delete a namespace. If it is not empty, you must type its name to confirm, and kiseki namespace undelete can restore it until --keep expires.",
-      )
-      .argument("<name>"),
-  )
+  subcommand("delete")
+    .description(
+      "Delete a namespace. If it is not empty, you must type its name to confirm, and kiseki namespace undelete can restore it until --keep expires.",
+    )
+    .argument("<name>")
     .option("--keep <time>", "how long it can be restored, with a unit, such as 12h or 30d; 0 deletes it permanently", "7d")
     .option("--force", "do not ask for confirmation")
     .option("--json", "print JSON")
@@ -56,7 +52,9 @@ export function registerNamespace(program: Command): void {
       const { deleteNamespaceCommand } = await import("./run.ts");
       await deleteNamespaceCommand(name, options);
     });
-  withNodeOptions(namespace.command("undelete").description("Restore a deleted namespace with its files.").argument("<name>"))
+  subcommand("undelete")
+    .description("Restore a deleted namespace with its files.")
+    .argument("<name>")
     .option("--json", "print JSON")
     .action(async (name: string, options: ChangeNamespaceOptions) => {
       const { undeleteNamespaceCommand } = await import("./run.ts");

@@ -1,10 +1,11 @@
 /** Declares `kiseki quota`. */
 import type { Command } from "commander";
+import { withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { QuotaOptions } from "./options.ts";
 
 export function registerQuota(program: Command): void {
-  withNodeOptions(program.command("quota"), { optional: true })
+  withNodeOptions(withDataDir(program.command("quota")), { optional: true })
     .description(
       "Show a tenant's usage and limits. Give a mountpoint, or a node and credentials. An administrator sets the limits with kiseki tenant limit.",
     )

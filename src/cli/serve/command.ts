@@ -39,7 +39,7 @@ export function registerServe(program: Command): void {
     )
     .option(
       "--scrub-rate <size>",
-      "bytes per second for the weekly scrub, which reads all data and logs corruption; 0 disables it (default: 10M, without the chunks of an object store)",
+      "bytes per second for the weekly integrity scrub, which reads all data and logs corruption; 0 disables it (default: 10M, without the chunks of an object store)",
     )
     .option(
       "--transports <list>",

@@ -1,5 +1,6 @@
 /** Declares `kiseki snapshot`. */
 import type { Command } from "commander";
+import { withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 
 const WHOLE_NAMESPACE = "any path in a mounted namespace, or kiseki://NAMESPACE; omit it with --namespace";
@@ -13,7 +14,7 @@ function subcommand(parent: Command, name: string, path: string, examples: reado
   const usesMount = (): boolean => command.getOptionValue("namespace") === undefined && !/^kiseki:/i.test(command.args[0] ?? "");
   command.argument("[path]", path).option("--namespace <name>", "the namespace, without a mount; a mount supplies the connection options");
   const lines = examples.map((example) => `  kiseki snapshot ${name} ${example}`);
-  return withNodeOptions(command, { usesMount }).addHelpText("after", `\nExamples:\n${lines.join("\n")}`);
+  return withNodeOptions(withDataDir(command), { usesMount }).addHelpText("after", `\nExamples:\n${lines.join("\n")}`);
 }
 
 /** Those that were given. */

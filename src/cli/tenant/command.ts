@@ -1,6 +1,6 @@
 /** Declares `kiseki tenant`. */
 import type { Command } from "commander";
-import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
+import { withCaOptions, withDataDir, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
 import { registerGrants } from "./grant-commands.ts";
@@ -53,8 +53,7 @@ export function registerTenant(program: Command): void {
     });
   registerGrants(tenant);
   withNodeOptions(
-    tenant
-      .command("rotate")
+    withDataDir(tenant.command("rotate"))
       .description("Rotate a tenant's data key. New data is encrypted with the new key. The node must be running.")
       .argument("<name>"),
     { namesTenant: true },

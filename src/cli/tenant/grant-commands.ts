@@ -40,7 +40,7 @@ export function registerGrants(tenant: Command): void {
     .option("--read-only", "make all namespaces read-only")
     .option("--snapshot <name>", "allow only this snapshot of the one namespace")
     .requiredOption("--expires <time>", "validity, such as 90m, 48h or 30d")
-    .option("--label <text>", "name of the holder in kiseki tenant grants and in the audit log")
+    .option("--label <text>", "names the grant's user or job in kiseki tenant grants and in the audit log")
     .requiredOption("--out <file>", "credentials file to create (mode 0600), or - for standard output")
     .option("--json", "describe the grant as JSON")
     .action(async (name: string, options: TenantGrantOptions) => {
