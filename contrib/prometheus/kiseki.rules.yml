@@ -60,6 +60,12 @@ groups:
         for: 5m
         labels: { severity: warning, limit: inodes }
         annotations: { summary: "{{ $labels.tenant }}/{{ $labels.namespace }} has used {{ $value | humanizePercentage }} of its limit on inodes" }
+      # Not the count itself: idle mounts keep it near the limit, and do no harm.
+      - alert: KisekiLeasesNearLimit
+        expr: rate(kiseki_node_reclaimed_leases_total[5m]) > 100 or rate(kiseki_node_refused_leases_total[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }}: mounts keep needing more leases than the node allows" }
       - alert: KisekiNothingCollected
         expr: time() - (kiseki_node_collection_timestamp_seconds > 0) > 3600
         labels: { severity: warning }

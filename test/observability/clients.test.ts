@@ -84,7 +84,7 @@ test("kiseki status of a node shows a tenant its own statistics, and the CA's ho
   expect(told.tenants[0].bytes).toBeGreaterThan(4 * 1024 ** 2);
   const all = await status("--ca", join(node.dataDir, "pki"));
   expect(all.stdout).toContain(`${node.addr}  `);
-  expect(all.stdout).toMatch(/^seen +4\.\d MiB +no limit +\d+ +1 +1$/m);
+  expect(all.stdout).toMatch(/^seen +4\.\d MiB +no limit +\d+ +1 +1 +[1-9]\d*$/m);
   expect((await kiseki(["status", "--data-addr", "127.0.0.1:1", ...own])).status).toBe(3);
   await mount.unmount();
 });

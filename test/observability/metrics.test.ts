@@ -106,8 +106,25 @@ test("the alert for a namespace fires above 90 % of either limit, and outlasts a
     alertname: "KisekiNamespaceNearLimit",
     exp_alerts: [alert("moved", "bytes"), alert("crowded", "inodes")],
   };
+  await expectAlerts(input, fired);
+});
+
+test("the alert for leases fires for lasting reclaims or refusals, and not for a single walk", async () => {
+  const input = [
+    ["reclaimed", "short", "0+60000x20"],
+    ["refused", "refusing", "0+1x20"],
+    ["reclaimed", "walked", "0x17 64000x3"],
+  ].map(([name, instance, values]) => ({ series: `kiseki_node_${name}_leases_total{instance="${instance}"}`, values }));
+  const alerts = ["short", "refusing"].map((instance) => ({
+    exp_labels: { severity: "warning", instance },
+    exp_annotations: { summary: `${instance}: mounts keep needing more leases than the node allows` },
+  }));
+  await expectAlerts(input, { eval_time: "20m", alertname: "KisekiLeasesNearLimit", exp_alerts: alerts });
+});
+
+async function expectAlerts(input: object[], fired: object): Promise<void> {
   const file = join(tempDirectory(), "test.json");
   const rules = join(import.meta.dir, "../../contrib/prometheus/kiseki.rules.yml");
   writeFileSync(file, JSON.stringify({ rule_files: [rules], tests: [{ interval: "1m", input_series: input, alert_rule_test: [fired] }] }));
   expect(await run("promtool", ["test", "rules", file])).toMatchObject({ status: 0, stderr: "" });
-});
+}

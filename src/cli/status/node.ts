@@ -63,7 +63,7 @@ async function chunkServersOf(node: NodeClient): Promise<{ address: string }[]> 
   }
 }
 
-const HEADER: Row = ["TENANT", "STORED", "LIMIT", "FILES AND DIRECTORIES", "NAMESPACES", "CLIENTS"];
+const HEADER: Row = ["TENANT", "STORED", "LIMIT", "FILES AND DIRECTORIES", "NAMESPACES", "CLIENTS", "LEASES"];
 
 export function linesOf({ address, version, upMs, problems, totalBytes, freeBytes, tenants, rewriteGainBytes }: NodeStatus): string[] {
   return [
@@ -77,13 +77,14 @@ export function linesOf({ address, version, upMs, problems, totalBytes, freeByte
       : [`  advice   a start with --rewrite-metadata would shrink the databases by ${humanBytes(rewriteGainBytes)}`]),
     ...columns([
       HEADER,
-      ...tenants.map(({ tenant, bytes, inodes, limitBytes, namespaces, clients }) => [
+      ...tenants.map(({ tenant, bytes, inodes, limitBytes, namespaces, clients, leases }) => [
         tenant,
         bytes === null ? "-" : humanBytes(bytes),
         limitBytes === null ? "no limit" : humanBytes(limitBytes),
         inodes === null ? "-" : humanCount(inodes),
         humanCount(namespaces),
         humanCount(clients),
+        leases === undefined ? "-" : humanCount(leases),
       ]),
     ]),
   ];

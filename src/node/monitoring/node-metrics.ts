@@ -57,6 +57,12 @@ export async function nodeMetrics(node: ViewedNode): Promise<string> {
     "Inode leases held by sessions.",
     each(({ leases }) => leases),
   );
+  page.counter("kiseki_node_reclaimed_leases_total", "Old leases recalled because a tenant or session was near its limit.", [
+    [{}, nodeCounts.reclaimedLeases],
+  ]);
+  page.counter("kiseki_node_refused_leases_total", "Leases not granted because a tenant or session was at its limit.", [
+    [{}, nodeCounts.refusedLeases],
+  ]);
   page.gauge(
     "kiseki_node_namespaces",
     "Namespaces of a tenant.",

@@ -205,13 +205,14 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
     problems: problemsOf(node, tenant === null ? node.monitor.view() : null, tenant !== null),
     totalBytes,
     freeBytes,
-    tenants: numbers.map(({ tenant: name, usage, limitBytes, namespaces }) => ({
+    tenants: numbers.map(({ tenant: name, usage, limitBytes, namespaces, leases }) => ({
       tenant: name,
       bytes: usage?.bytes ?? null,
       inodes: usage?.inodes ?? null,
       limitBytes,
       namespaces,
       clients: clients.filter((client) => client === name).length,
+      leases,
     })),
   };
 }

@@ -7,7 +7,8 @@ import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "#
 import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "#common/protocol/messages.ts";
 import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 import { ChangeTurns } from "#node/coherence/leases/change-turns.ts";
-import { LeaseBudget, NamespaceLeases } from "#node/coherence/leases/leases.ts";
+import { LeaseBudget } from "#node/coherence/leases/lease-budget.ts";
+import { NamespaceLeases } from "#node/coherence/leases/leases.ts";
 import { WriteQueues } from "#node/coherence/leases/write-queues.ts";
 import type { Mounts } from "#node/coherence/open-files/mounts.ts";
 import { UnlinkedFiles } from "#node/coherence/open-files/unlinked-files.ts";

@@ -94,6 +94,8 @@ const tenantStatus = struct({
   namespaces: count,
   /** Mounts and staging daemons, not commands. */
   clients: count,
+  /** Only with the flag "lease-counts". */
+  leases: optional(count),
 });
 
 export const SESSION_OPS = {

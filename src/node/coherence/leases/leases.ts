@@ -18,8 +18,6 @@ import type { Holding, LeaseBudget } from "./lease-budget.ts";
 import { Openers } from "./openers.ts";
 import { type RangeHolder, RangeLeases } from "./range-leases.ts";
 
-export { LeaseBudget } from "./lease-budget.ts";
-
 /** Leases in one reclaim. A change of one of these inodes waits until the mount has invalidated them all, for about 10 ms. */
 const RECLAIMED_AT_ONCE = 1_024;
 
