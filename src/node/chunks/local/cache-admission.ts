@@ -29,9 +29,14 @@ export class CacheAdmission {
 
   /** Records a read of a chunk from `offset`. Returns whether it should use the page cache. */
   admits(id: Uint8Array, offset: number): boolean {
-    if (this.wasRead(id, offset) && (this.#hitRatio >= HIT_RATIO_MIN || (id[4] ?? 0) % SAMPLE_EVERY === 0)) return true;
+    if (this.wouldAdmit(id, offset)) return true;
     this.#slots[slotOf(id, offset)] = tagOf(id);
     return false;
+  }
+
+  /** Whether a read should use the page cache, without recording the read. */
+  wouldAdmit(id: Uint8Array, offset: number): boolean {
+    return this.wasRead(id, offset) && (this.#hitRatio >= HIT_RATIO_MIN || (id[4] ?? 0) % SAMPLE_EVERY === 0);
   }
 
   wasRead(id: Uint8Array, offset: number): boolean {

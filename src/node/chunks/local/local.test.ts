@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import { closeSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
@@ -78,6 +78,32 @@ test.each([40_000, 110_000, CHUNK_MAX_BYTES / 4])("a chunk of %i bytes enters th
   }
   rmSync(directory, { recursive: true });
   expect(cached).toEqual([false, false, true]);
+});
+
+test("sendfile gets a chunk from its second read on, and only a sample while the page cache keeps none", async () => {
+  const directory = mkdtempSync("/var/tmp/kiseki-chunks-");
+  const store = new LocalChunkStore(join(directory, "chunks"), join(directory, "tmp"));
+  const ids = Array.from({ length: 32 }, (_, n) => new Uint8Array(32).fill(n));
+  await Promise.all(ids.map((id) => store.put(id, new Uint8Array(40_000))));
+  using direct = spyOn(OpenFiles.prototype, "readDirect");
+  const pass = async () => {
+    direct.mockClear();
+    let sent = 0;
+    for (const id of ids) {
+      const part = await store.openPart(id, CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES);
+      if (part === null) await store.get(id, CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES);
+      else closeSync(part.fd);
+      sent += Number(part !== null);
+    }
+    return { direct: direct.mock.calls.length, sent };
+  };
+  expect(await pass()).toEqual({ direct: 32, sent: 0 });
+  expect(await pass()).toEqual({ direct: 0, sent: 32 });
+  using _evicted = spyOn(OpenFiles.prototype, "readCached").mockReturnValue(0);
+  for (let i = 0; i < 3; i++) await pass();
+  expect(await pass()).toEqual({ direct: 30, sent: 2 });
+  store.close();
+  rmSync(directory, { recursive: true });
 });
 
 test.skipIf(process.getuid?.() !== 0)("on a filesystem without RWF_NOWAIT, every read after the first uses the page cache", async () => {

@@ -105,6 +105,14 @@ export interface SharedDisk {
   readonly isReadOnly?: boolean;
 }
 
+interface LocatedPart {
+  readonly totalBytes: number;
+  readonly end: number;
+  readonly whole: boolean;
+  /** The part is large enough to be read past the page cache, unless cache-admission.ts admits it. */
+  readonly mayBypass: boolean;
+}
+
 export class LocalChunkStore implements ChunkStore {
   readonly isOwnDisk = true;
   readonly #root: string;
@@ -301,16 +309,8 @@ export class LocalChunkStore implements ChunkStore {
   get(id: Uint8Array, offset: number, length: number, take: TakeMemory = takeBuffer): MaybePromise<ChunkPart> {
     const path = this.#path(id);
     try {
-      const isLarge = length >= (offset < DEVICE_BLOCK_BYTES ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
-      const expectsDirect = this.#canReadDirect && isLarge && !this.#admission.wasRead(id, offset);
-      const totalBytes = this.#open.size(path, expectsDirect) - TRAILER_BYTES;
-      if (totalBytes < 0) throw this.#corruption(id, "is truncated");
-      const end = Math.min(totalBytes, offset + length);
+      const { totalBytes, end, whole, mayBypass } = this.#locate(id, path, offset, length);
       if (offset >= end) return { bytes: new Uint8Array(0), totalBytes };
-      const whole = offset === 0 && end === totalBytes;
-      // Small parts of a chunk profit from the kernel's read-ahead.
-      const spansFile = offset < DEVICE_BLOCK_BYTES && end === totalBytes;
-      const mayBypass = this.#canReadDirect && end - offset >= (spansFile ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
       if (mayBypass && !this.#admission.admits(id, offset)) {
         return this.#onDisk(end - offset, () => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
       }
@@ -331,17 +331,36 @@ export class LocalChunkStore implements ChunkStore {
   async openPart(id: Uint8Array, offset: number, length: number): Promise<OpenPart | null> {
     const path = this.#path(id);
     try {
-      const totalBytes = this.#open.size(path) - TRAILER_BYTES;
-      const end = Math.min(totalBytes, offset + length);
+      const { totalBytes, end, whole, mayBypass } = this.#locate(id, path, offset, length);
       // A whole chunk is verified against its trailer, which needs its bytes.
-      if (offset >= end || (offset === 0 && end === totalBytes)) return null;
+      if (offset >= end || whole) return null;
+      // sendfile(2) always fills the page cache, so a read that should bypass it is left to `get`.
+      if (mayBypass && !this.#admission.wouldAdmit(id, offset)) return null;
+      const cached = [offset, end - 1].map((at) => this.#open.readCached(path, probe.subarray(0, 1), at));
+      const isCached = cached.every((count) => count === 1);
+      if (mayBypass && !cached.includes(null)) this.#admission.found(id, offset, isCached);
       // One thread sends to all clients, so it must not wait for the disk.
-      const isCached = [offset, end - 1].every((at) => this.#open.readCached(path, probe.subarray(0, 1), at) === 1);
-      if (!isCached) await this.#onDisk(end - offset, () => this.#disk.use(() => this.#open.load(path, offset, end)));
+      if (!isCached) {
+        await this.#onDisk(end - offset, () => this.#disk.use(() => this.#open.load(path, offset, end)));
+        this.#admission.filled(id, offset);
+      }
       return { fd: this.#open.duplicate(path), length: end - offset, totalBytes };
     } catch (error) {
       throw this.#readError(id, error);
     }
+  }
+
+  /** Opens a chunk's file, and fits a requested range to its size. @throws NodeError "damaged"; the system's errors */
+  #locate(id: Uint8Array, path: string, offset: number, length: number): LocatedPart {
+    const isLarge = length >= (offset < DEVICE_BLOCK_BYTES ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
+    const expectsDirect = this.#canReadDirect && isLarge && !this.#admission.wasRead(id, offset);
+    const totalBytes = this.#open.size(path, expectsDirect) - TRAILER_BYTES;
+    if (totalBytes < 0) throw this.#corruption(id, "is truncated");
+    const end = Math.min(totalBytes, offset + length);
+    // Small parts of a chunk profit from the kernel's read-ahead.
+    const spansFile = offset < DEVICE_BLOCK_BYTES && end === totalBytes;
+    const mayBypass = this.#canReadDirect && end - offset >= (spansFile ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
+    return { totalBytes, end, whole: offset === 0 && end === totalBytes, mayBypass };
   }
 
   /** Reads whole blocks of the device around bytes [offset, end). */
