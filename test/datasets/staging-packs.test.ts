@@ -2,8 +2,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
+import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
+import { MIB, PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -12,10 +14,12 @@ const FILE_BYTES = 110_000;
 let node: TestNode;
 let writer: TestMount;
 let released: string;
+let metricsPort: number;
 
 beforeAll(async () => {
   released = await releaseBinary("49f8500");
-  node = await TestNode.start();
+  metricsPort = await freePort();
+  node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
   writer = await TestMount.mount(node);
 });
 afterAll(cleanUp);
@@ -72,6 +76,24 @@ test("[STAGE-8] encrypted packs and images show no content, and restaging frees 
   expect(dataFiles(pool).reduce((sum, path) => sum + statSync(path).blocks * 512, 0)).toBeLessThan(stored.length - 8 * FILE_BYTES);
   expect([await sums(join(mount.path, "hidden")), await missesOf(pool)]).toEqual([await sums(original), 0]);
   await mount.unmount();
+});
+
+test.each(POOL_FORMS)("%s pool: staging takes one request for each chunk, and reads back only plaintext images", async (form, args) => {
+  await using mount = await TestMount.mount(node, { args });
+  const counts = async () => ({
+    requests: Number((await scrape(metricsPort)).match(/_duration_seconds_count\{tenant="t",operation="chunkGet"\} (\d+)/)?.[1] ?? 0),
+    readBytes: Number(readFileSync(`/proc/${mount.pid}/io`, "utf8").match(/^rchar: (\d+)/)?.[1]),
+  });
+  for (const chunks of [1, 10]) {
+    const name = `${form}-${chunks}`;
+    await sh(`mkdir "$1"; dd if=/dev/urandom of="$1/f" bs=4M count=${chunks} iflag=fullblock oflag=sync`, join(writer.path, name));
+    const before = await counts();
+    await stage(poolOf(mount), `/${name}`);
+    const after = await counts();
+    expect(after.requests - before.requests).toBe(chunks);
+    expect(Math.floor((after.readBytes - before.readBytes) / (4 * MIB))).toBe(form === "plaintext" ? chunks : 0);
+    await runOk("cmp", [join(writer.path, name, "f"), join(mount.path, name, "f")]);
+  }
 });
 
 test("[STAGE-4] a pack that is corrupted while in use gives no wrong bytes, and restaging repairs it", async () => {

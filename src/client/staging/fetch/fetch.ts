@@ -1,6 +1,6 @@
 /**
  * The third phase of staging: fetches the chunks that have no place yet, many at a time, and writes them from the arena's cells straight
- * into images and packs. The blocks arrive decrypted and verified. A chunk gets its place once it has been read back, so an interrupted run
+ * into images and packs. The blocks arrive decrypted and verified. A chunk gets its place once it has been written, so an interrupted run
  * resumes at any chunk.
  */
 
@@ -18,14 +18,12 @@ import { DataFile } from "../data/data-file.ts";
 import { stampAt } from "../data/image-stamp.ts";
 import { diskUsage, type PoolFiles } from "../data/pool-files.ts";
 import { BATCH_BLOCKS, blocksIn, gapsIn, readsBack } from "../data/verify.ts";
-import type { DataFileName, Place } from "../manifest/chunk-places.ts";
+import { type DataFileName, isImage, type Place } from "../manifest/chunk-places.ts";
 import { chunksOf, type FileChunk } from "../manifest/layout.ts";
 import { DataKind, hasDataOutside, type InodeRow } from "../manifest/manifest.ts";
 import { Pacer } from "../pacer.ts";
 import { type PlanOptions, placeIn } from "./plan.ts";
 
-/** Blocks per request: 1 MiB, as for reads. */
-const RUN_BLOCKS = 16;
 /** The next pack starts at this size. The packs of a terabyte then fit L2's cache of descriptors. */
 const PACK_BYTES = 4_096 * MIB;
 
@@ -219,23 +217,20 @@ export class Fetch {
 
   // ---- transfers ----
 
-  /** Fills the cells from L2 or the node. Returns false if the chunk no longer exists. */
+  /** Fills the cells from L2, or with one request to the node. Returns false if the chunk no longer exists. */
   async #fetch({ ref, cells }: Fetched): Promise<boolean> {
     const { arena, disk, get, signal } = this.#options;
-    const fetchRun = async (first: number): Promise<void> => {
-      const own = cells.slice(first, first + RUN_BLOCKS);
+    const fill = async (): Promise<void> => {
       // A request keeps writing into its cells after the run has failed or was aborted.
-      for (const cell of own) arena.pin(cell);
+      for (const cell of cells) arena.pin(cell);
       try {
-        if (!(disk.has(ref, first, own.length) && (await disk.read(ref, first, own)))) await get(ref, first, own);
+        if (!(disk.has(ref, 0, cells.length) && (await disk.read(ref, 0, cells)))) await get(ref, 0, cells);
       } finally {
-        arena.unpinAll(own);
+        arena.unpinAll(cells);
       }
     };
-    const runs: Promise<void>[] = [];
-    for (let first = 0; first < cells.length; first += RUN_BLOCKS) runs.push(fetchRun(first));
     try {
-      await abortable(Promise.all(runs), signal);
+      await abortable(fill(), signal);
       return true;
     } catch (error) {
       if (!(error instanceof NodeError && error.code === "not_found")) throw error;
@@ -261,8 +256,9 @@ export class Fetch {
     await reserve(bytes);
     // A failed write may be partly on the disk.
     await target.data.write(views, offset).finally(() => space.settle(bytes));
-    // Verify now: corruption might otherwise surface when no node is reachable.
-    if (!(await readsBack(target.data, offset, views)))
+    // With passthrough, the kernel reads a plaintext image without checksums. All other staged data is verified at each read.
+    const mayBeReadUnverified = isImage(target.name) && disk.protection.key === undefined;
+    if (mayBeReadUnverified && !(await readsBack(target.data, offset, views)))
       throw new Error(`${target.data.path}: a block fails its checksum right after it was written; the cache disk is failing`);
     await beforePage();
     manifest.transaction(() => {
