@@ -89,9 +89,13 @@ async function injectError(path: string, mayLoseWrites: boolean): Promise<Dispos
 }
 
 /** Limits the inodes to about those of the result. Returns whether that fits. */
-async function limitInodes(stack: AsyncDisposableStack, wanted: Description, before: Description): Promise<boolean> {
+async function limitInodes(
+  stack: AsyncDisposableStack,
+  wanted: Description,
+  before: Description,
+  spare = pick([-1, 0, 0, 1, 3]),
+): Promise<boolean> {
   await namespaces.opened.filesystem.syncAll();
-  const spare = pick([-1, 0, 0, 1, 3]);
   const used = await tenant.limitInodes("default", null);
   await tenant.limitInodes("default", used - inodesOf(before) + inodesOf(wanted) + spare);
   stack.defer(async () => void (await tenant.limitInodes("default", null)));
@@ -135,13 +139,36 @@ test(
       }
       if (!options.deletesBefore) expectNothingDeleted(before, after, wanted, context);
       if (!fits) continue;
-      expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: outcome === "full" })), context).toBe("ok");
+      let last: Outcome = outcome;
+      if (last !== "full") {
+        last = await outcomeOf(sync(from, to, { deletes: true }));
+        if (last !== "ok") {
+          // Only a run that has asked for --delete can have stopped short of the quota.
+          expect([last, trouble, options.deletes], context).toEqual(["full", "quota", undefined]);
+          expectNothingDeleted(after, await described(to), wanted, context);
+        }
+      }
+      if (last === "full") expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: true })), context).toBe("ok");
       expect(withLinkGroups(await described(to)), context).toEqual(withLinkGroups(wanted));
     }
     expect([...seen].sort()).toEqual(["failed", "full", "ok"]);
   },
   TIMEOUT_MS,
 );
+
+test("[SYNC-8] at the quota, a file replaces a directory with entries only if that is deleted first", async () => {
+  const [from, to] = [local(), remote()];
+  await Bun.write(join(from, "a"), "new");
+  using _old = await create(`${to}/a/inner`);
+  const [wanted, before] = [await described(from), await described(to)];
+  await using limits = new AsyncDisposableStack();
+  await limitInodes(limits, wanted, before, 0);
+  expect(await outcomeOf(sync(from, to, {}))).toBe("failed");
+  expect(await outcomeOf(sync(from, to, { deletes: true }))).toBe("full");
+  expectNothingDeleted(before, await described(to), wanted, "before the deletion");
+  expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: true }))).toBe("ok");
+  expect(withLinkGroups(await described(to))).toEqual(withLinkGroups(wanted));
+});
 
 test(
   "[SYNC-7] a sync between any two paths of one tree leaves its source as it was",
