@@ -22,6 +22,7 @@ libc.renameat2.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int, ctypes.c
 SET_TIME_MAX = 1_000_000_000
 # What takes longer is worth a line: some wait for a lease, most likely.
 SLOW_S = 0.5
+PUNCH_HOLE = 2
 
 
 def check(result):
@@ -269,6 +270,9 @@ class Side:
 
     def op_fallocate(self, slot, mode, offset, length):
         check(libc.fallocate(self.fd(slot), mode, offset, length))
+        if self.is_local and mode & PUNCH_HOLE and offset >= (size := os.fstat(self.fd(slot)).st_size):
+            # Any fallocate updates the times and clears set-id bits. Before Linux 6.15, ext4 forgot that for a hole beyond the end.
+            os.ftruncate(self.fd(slot), size)
         return self.op_fstat(slot)
 
     def op_copy(self, source, source_offset, target, target_offset, length):

@@ -4,6 +4,7 @@
  * Starting a process takes seconds under emulation, so all tests share one node and two mounts.
  */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { constants } from "node:fs";
 import { release } from "node:os";
 import { join } from "node:path";
 import { CACHED_ON_ONE_MOUNT, CACHED_ON_TWO_MOUNTS } from "../random/cached-operations.ts";
@@ -98,6 +99,7 @@ print(reader.execute("pragma integrity_check").fetchone()[0])`;
 describe("random operations behave as on ext4", () => {
   const size = { suite: "test/vm/linux", operations: OPERATIONS, sequenceMax: 100, shrinks: false };
   const FALLOC_FL_ZERO_RANGE = 0x10;
+  const PUNCH_HOLE_KEEP_SIZE = 3;
   // FUSE passes that mode on since Linux 5.14.
   const supported = anyOperation.filter(
     (step) => !(isKernelBefore(5, 14) && step.do === "fallocate" && (Number(step.args[1]) & FALLOC_FL_ZERO_RANGE) !== 0),
@@ -115,6 +117,15 @@ describe("random operations behave as on ext4", () => {
     } finally {
       await model.end();
     }
+  });
+
+  test("[ATTR-4] a user's hole beyond the end of a file clears its set-id bits", async () => {
+    const model = new MountsModel([a.path]);
+    const operations = [
+      { do: "open", args: [0, "f", constants.O_RDWR | constants.O_CREAT, 0o6777] },
+      { do: "fallocate", args: [0, PUNCH_HOLE_KEEP_SIZE, 4_096, 1], as: 1000 },
+    ];
+    await model.check(operations).finally(() => model.end());
   });
 });
 
