@@ -365,6 +365,31 @@ if "${state}" == "second": os.rename("dir/small5", "dir/sub/renamed"); open("dir
   await writer.unmount();
 });
 
+test("[TRUST-1] a node that reports a conflict for every commit causes EIO, and no endless retries", async () => {
+  const malicious = await MaliciousNode.start(await TestNode.start());
+  await using mount = await TestMount.mount(malicious, { args: ["-o", "wsync,meta_ttl_ms=0"] });
+  const bash = (script: string) => run("bash", ["-c", script], { cwd: mount.path });
+  await bash("echo old | tee changed written");
+  const refuse = tamperOf("commit", "other", 0);
+  const hide = tamperOf("lookup", "missing", 0);
+  const cases: [string, Tamper][] = [
+    [": > created", refuse],
+    ["chmod 600 changed", refuse],
+    ["echo new | dd of=written conv=notrunc,fsync", refuse],
+    [": > hidden", (...exchange) => refuse(...exchange) ?? hide(...exchange)],
+  ];
+  for (const [script, tamper] of cases) {
+    malicious.tamper = tamper;
+    expect((await bash(script)).stderr, script).toContain("Input/output error");
+    malicious.tamper = null;
+  }
+  expect(mount.log()).toContain("has applied a change that it refused");
+  expect(await bash("echo more | tee -a created hidden > /dev/null; cat created changed written hidden")).toMatchObject({
+    stdout: "more\nold\nnew\nmore\n",
+    stderr: "",
+  });
+});
+
 test("[TRUST-2] a number that was granted twice gives EIO, and never another file's bytes", async () => {
   const node = await TestNode.start();
   const writer = await TestMount.mount(node);

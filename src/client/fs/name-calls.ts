@@ -12,6 +12,10 @@ import type { Volume } from "./volume.ts";
 import type { VolumeTable } from "./volume-table.ts";
 
 const RENAME_FLAGS_KNOWN = RenameFlag.NOREPLACE | RenameFlag.EXCHANGE | RenameFlag.WHITEOUT;
+/** A create starts again if another mount has created and deleted the name meanwhile. Chance does not repeat that so many times. */
+const CREATE_RACES_MAX = 256;
+/** A random pause keeps a create from running in step with a mount that creates and deletes the name in a loop. */
+const CREATE_PAUSE_MAX_MS = 10;
 
 export class NameCalls {
   readonly #volumes: VolumeTable;
@@ -93,7 +97,7 @@ export class NameCalls {
     const volume = this.#volumes.writable(parent);
     const dir = await this.#volumes.directory(parent);
     volume.reserved.requireMayName(caller, dir, name);
-    for (;;) {
+    for (let races = 0; races < CREATE_RACES_MAX; races++) {
       try {
         return await this.#openNew(volume, flags, () => volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK)));
       } catch (error) {
@@ -102,7 +106,9 @@ export class NameCalls {
       // Another mount created the file first, which is fine without O_EXCL.
       const existing = await this.#opener.openExisting(caller, dir, name, flags, false);
       if (existing !== null) return existing;
+      await Bun.sleep(Math.random() * CREATE_PAUSE_MAX_MS);
     }
+    throw volume.namespace.shard.rejectResponse(dir.number, "the node keeps refusing a new name as taken, but has no such entry");
   }
 
   async tmpfile(caller: Caller, parent: number, mode: number, flags: number): Promise<CreatedFile> {

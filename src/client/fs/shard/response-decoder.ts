@@ -17,6 +17,7 @@ import {
 } from "./corruption.ts";
 import { cookieOf, type FileRef, hashText, type LoadedDentry, type LoadedEntry, type LoadedInode, type StoredRegion } from "./loaded.ts";
 import type { RecallLog } from "./recall-log.ts";
+import { RefusedAttributes } from "./refused-attributes.ts";
 
 /** The parts of ShardClient that the decoder uses. */
 interface DecoderContext {
@@ -29,6 +30,7 @@ interface DecoderContext {
 
 /** In all methods `askedAt` is RecallLog.now at the time of the request. They throw FsError EIO for an invalid response. */
 export class ResponseDecoder {
+  readonly refused = new RefusedAttributes();
   readonly #shard: DecoderContext;
 
   constructor(shard: DecoderContext) {
@@ -39,6 +41,7 @@ export class ResponseDecoder {
   inode(bundle: InodeBundle, askedAt: number, known: KnownOfInode): LoadedInode | null {
     const { ino, attr, counters, region0 } = bundle;
     if (attr === null) return null;
+    if (this.refused.take(ino, attr.value)) throw this.#shard.rejectResponse(ino, "the node has applied a change that it refused");
     const { version } = attr;
     const key = inodeKey(ino);
     const attributes = this.#shard.corruption.attempt(key, () => this.#openAttributes(key, attr));

@@ -590,7 +590,11 @@ export class ShardClient {
         { ns: this.name, delta, ...(receipts === undefined ? {} : { receipts }) },
         isBuffered,
       );
-      if (!response.ok) return refusal(response.failed, checks, delta);
+      if (!response.ok) {
+        // A batch is not repeated, but rebased.
+        if (!isBuffered) this.#open.refused.note(delta);
+        return refusal(response.failed, checks, delta);
+      }
       this.lastSeq = Math.max(this.lastSeq, response.seq);
       if (durable) this.durableSeq = Math.max(this.durableSeq, response.seq);
       return { ...response, leased: response.leased.filter((number) => this.#recalls.allows(number, askedAt)) };
