@@ -46,7 +46,7 @@ export class Collection {
     await this.#collectQueue();
     const endMs = performance.now() + turnMs;
     // Also retired ones, because a shard's garbage counts for the tenant until it is collected.
-    let shards = (await this.#tenant.shards()).map(({ shard }) => shard);
+    let shards: Shard[] = (await this.#tenant.shards()).map(({ shard }) => shard);
     do shards = await this.#collectShards(shards);
     while (shards.length > 0 && performance.now() < endMs);
     if (this.#failure !== null) throw this.#failure;

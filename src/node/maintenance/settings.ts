@@ -64,7 +64,7 @@ export const setLimits = change(
     await settleScope(host.directory, tenant, { ...limits, existing });
     const changed = await changeLimits(host.directory.limits, tenant, { ...limits, existing });
     host.reloadLimits();
-    await served?.limitsChanged();
+    await served?.limitsChanged(limits.ns);
     await host.share();
     return changed;
   },

@@ -171,6 +171,13 @@ export interface ShardTotals {
   readonly isHeld: boolean;
 }
 
+/** What a report or a backup needs to know of every shard. */
+export interface ShardSummary extends Pick<ShardState, "id" | "seq"> {
+  readonly totals: ShardTotals;
+  /** The size that a copy of the database would have. */
+  readonly fileBytes: number;
+}
+
 /** The part of a shard that only its snapshots keep. */
 export interface HistoryUsage {
   /** As ShardUsage counts them. */
@@ -256,8 +263,10 @@ export interface Shard extends ShardReader {
   usage(): MaybePromise<ShardUsage>;
   /** The part of ShardUsage.bytes and ChunkSums.chargedBytes that only snapshots keep. See history/kept-bytes.ts. */
   keptBytes(): MaybePromise<number>;
-  /** Never opens the shard. null: it has not been open since the node started, or cannot be read. */
+  /** Never opens the shard. null: it has not been read since the node started, or cannot be read. */
   totals(): ShardTotals | null;
+  /** It keeps no shard open, and opens a closed one only if that has unfinished work. */
+  summary(): MaybePromise<ShardSummary>;
   /** If the delta were applied now. */
   growth(delta: Delta): MaybePromise<Growth>;
   /** Reads the whole history. */
@@ -311,6 +320,8 @@ export interface ChunkWatcher {
 export interface EngineShard extends Shard {
   /** The shard is closed, and had no unreferenced chunk when it was last open. */
   readonly isAtRest: boolean;
+  /** Calls `listener` once, before the shard next changes, or earlier. Returns false instead if a change may be under way. */
+  beforeChange(listener: () => void): boolean;
   /** Neither opens the shard nor keeps it open. Call the result to stop. */
   watchChunks(watcher: ChunkWatcher): () => void;
 }

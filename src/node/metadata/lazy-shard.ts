@@ -6,7 +6,7 @@
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { Delta } from "#common/protocol/messages.ts";
-import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { WorkQueue } from "#common/transport/rpc-server/time-slices.ts";
 import type {
   ChunkSize,
   ChunkSums,
@@ -20,6 +20,7 @@ import type {
   ShardEvent,
   ShardReader,
   ShardState,
+  ShardSummary,
   ShardTotals,
   ShardUsage,
 } from "./engine.ts";
@@ -49,6 +50,12 @@ export interface ClosableShard extends Shard {
   freeze(): number;
   thaw(): boolean;
   close(): Promise<void>;
+}
+
+interface ShardFiles {
+  readonly open: () => ClosableShard;
+  /** Reads a closed shard. null: it has to be opened. */
+  readonly peek: () => ShardSummary | null;
 }
 
 /** The open shards of one engine. */
@@ -141,15 +148,17 @@ const EMPTY: ShardTotals = {
 
 export class LazyShard implements EngineShard {
   readonly #shards: OpenShards;
-  readonly #make: () => ClosableShard;
+  readonly #files: ShardFiles;
   readonly #onFirst: (shard: LazyShard, recoveredSeq: number) => void;
   #shard: ClosableShard | null = null;
   /** Opening counts against this queue's time slices. */
-  readonly #tenantQueue: TenantQueue | null;
+  readonly #queue: WorkQueue | null;
   #closing: Promise<void> | null = null;
   #ended = false;
   /** Calls in flight. */
   #users = 0;
+  /** See beforeChange. Every change begins in #use. */
+  readonly #onUse: (() => void)[] = [];
   /** The performance.now() at which the shard is closed, unless it is used again. */
   closesAtMs = 0;
   /** ClosableShard.oldestLooseMs at the last close. */
@@ -168,15 +177,15 @@ export class LazyShard implements EngineShard {
   /** `onFirst` runs inside the call that first opens the shard. `isNew`: the shard was just created, and is empty. */
   constructor(
     shards: OpenShards,
-    make: () => ClosableShard,
+    files: ShardFiles,
     onFirst: (shard: LazyShard, recoveredSeq: number) => void,
-    tenantQueue: TenantQueue | null = null,
+    queue: WorkQueue | null = null,
     isNew = false,
   ) {
     if (isNew) this.#totals = EMPTY;
-    this.#tenantQueue = tenantQueue;
+    this.#queue = queue;
     this.#shards = shards;
-    this.#make = make;
+    this.#files = files;
     this.#onFirst = onFirst;
   }
 
@@ -277,6 +286,7 @@ export class LazyShard implements EngineShard {
     const shard = this.#shard ?? this.#open();
     if (shard instanceof Promise) return shard.then(() => this.#use(work, idleMs));
     this.closesAtMs = Math.max(this.closesAtMs, performance.now() + idleMs);
+    while (this.#onUse.length > 0) this.#onUse.pop()?.();
     const result = work(shard);
     if (!(result instanceof Promise)) return result;
     this.#users++;
@@ -290,11 +300,10 @@ export class LazyShard implements EngineShard {
   /** If this returns a promise, retry after it settles. */
   #open(): ClosableShard | Promise<void> {
     if (this.#ended) throw new NodeError("not_found", "the namespace was deleted, or the node is stopping");
-    const tenantQueue = this.#tenantQueue;
-    const wait =
-      this.#closing ?? this.#separate?.() ?? (tenantQueue !== null && !tenantQueue.mayRun ? tenantQueue.ready() : this.#shards.place());
+    const queue = this.#queue;
+    const wait = this.#closing ?? this.#separate?.() ?? (queue !== null && !queue.mayRun ? queue.ready() : this.#shards.place());
     if (wait !== null) return wait;
-    const shard = tenantQueue === null ? this.#make() : tenantQueue.run(this.#make);
+    const shard = queue === null ? this.#files.open() : queue.run(this.#files.open);
     this.#shard = shard;
     this.#shards.added(this);
     const { recoveredSeq } = shard.state() as ShardState;
@@ -402,12 +411,31 @@ export class LazyShard implements EngineShard {
   totals(): ShardTotals | null {
     return this.#shard === null ? this.#totals : this.#shard.totals();
   }
+  summary(): MaybePromise<ShardSummary> {
+    if (this.#shard !== null) return this.#shard.summary();
+    const queue = this.#queue;
+    const wait = this.#closing ?? (queue?.mayRun === false ? queue.ready() : null);
+    if (wait !== null) return wait.then(() => this.summary());
+    const summary = this.#ended ? null : queue === null ? this.#files.peek() : queue.run(this.#files.peek);
+    if (summary === null) return this.#inBackground((shard) => shard.summary());
+    this.#totals = summary.totals;
+    return summary;
+  }
+  /** Calls `read` when the totals of a closed shard are known. */
+  #fromSummary<T>(read: () => MaybePromise<T>): MaybePromise<T> {
+    const summary = this.summary();
+    return summary instanceof Promise ? summary.then(read) : read();
+  }
+  beforeChange(listener: () => void): boolean {
+    if (this.isIdle) this.#onUse.push(listener);
+    return this.isIdle;
+  }
   /** Like chunkSums, it does not count as a use: each scrape of the metrics asks all shards, and none would ever be idle. */
   usage(): MaybePromise<ShardUsage> {
-    return this.#shard?.usage() ?? this.#totals?.usage ?? this.#inBackground((shard) => shard.usage());
+    return this.#shard?.usage() ?? this.#totals?.usage ?? this.#fromSummary(() => this.usage());
   }
   keptBytes(): MaybePromise<number> {
-    return this.#shard?.keptBytes() ?? this.#totals?.keptBytes ?? this.#inBackground((shard) => shard.keptBytes());
+    return this.#shard?.keptBytes() ?? this.#totals?.keptBytes ?? this.#fromSummary(() => this.keptBytes());
   }
   growth(delta: Delta): ReturnType<Shard["growth"]> {
     return this.#use((shard) => shard.growth(delta));
@@ -425,7 +453,7 @@ export class LazyShard implements EngineShard {
     return this.#inBackground((shard) => shard.referencedChunks(part, after));
   }
   chunkSums(): MaybePromise<ChunkSums> {
-    return this.#shard?.chunkSums() ?? this.#totals?.sums ?? this.#inBackground((shard) => shard.chunkSums());
+    return this.#shard?.chunkSums() ?? this.#totals?.sums ?? this.#fromSummary(() => this.chunkSums());
   }
   chunkRows(ids: readonly Uint8Array[]): ReturnType<Shard["chunkRows"]> {
     return this.#inBackground((shard) => shard.chunkRows(ids));

@@ -2,7 +2,7 @@
  * The numbers of each namespace, for the metrics and the dashboard. They come from memory: no shard is opened, or kept open, for them.
  * In a cluster, only a tenant's owner has them.
  *
- * After a start or failover, the first scrape opens each namespace once. Later scrapes read only memory.
+ * After a start or failover, the first scrape reads the sums of each namespace from its database. Later scrapes read only memory.
  *
  * A shared chunk, and a mount of all namespaces, count for each namespace. Sessions include those of its snapshots. Grants count until they
  * expire or are revoked; with 300,000 of them, the count lags by a minute.

@@ -29,8 +29,8 @@ const TENANTS_MAX = 100;
 export const OTHERS = "(others)";
 /** A disk above this fill level is reported, because writes are about to be refused. */
 const FULL_PART = 0.95;
-/** Opening a shard blocks the node for a few milliseconds. A tenant with more unopened ones is counted in the background. */
-const OPENED_AT_ONCE_MAX = 16;
+/** The first read of a shard can block the node for a few milliseconds. A tenant with more unread ones is counted in the background. */
+const READ_AT_ONCE_MAX = 16;
 
 export interface ViewedNode {
   readonly version: string;
@@ -60,7 +60,7 @@ export interface TenantNumbers {
   readonly sessions: number;
   readonly leases: number;
   readonly namespaces: number;
-  /** null: its shards are being opened, or its chunks from an earlier release have no sizes yet. */
+  /** null: its shards are being read, or its chunks from an earlier release have no sizes yet. */
   readonly usage: Usage | null;
   readonly limitBytes: number | null;
   readonly limitInodes: number | null;
@@ -72,23 +72,23 @@ const counting = new WeakSet<Tenant>();
 /** null: it is being counted, and a later call gets the result. */
 function usageOf(tenant: Tenant): Usage | null {
   if (counting.has(tenant)) return null;
-  const unopened = tenant.namespaces().filter(({ shard }) => shard.totals() === null);
+  const unread = tenant.namespaces().filter(({ shard }) => shard.totals() === null);
   try {
-    const usage = unopened.length > OPENED_AT_ONCE_MAX ? null : tenant.usage();
+    const usage = unread.length > READ_AT_ONCE_MAX ? null : tenant.usage();
     if (usage instanceof Promise) usage.catch(() => undefined);
     else if (usage !== null) return usage;
   } catch (error) {
     // A corrupt namespace is reported as such, and must not hide the other numbers.
     if (!(error instanceof NodeError)) throw error;
   }
-  void count(tenant, unopened);
+  void count(tenant, unread);
   return null;
 }
 
-/** Opens one shard at a time, between other requests, and those with a quota first. Never rejects. */
-async function count(tenant: Tenant, unopened: readonly Namespace[]): Promise<void> {
+/** Reads one shard at a time, between other requests, and those with a quota first. Never rejects. */
+async function count(tenant: Tenant, unread: readonly Namespace[]): Promise<void> {
   counting.add(tenant);
-  const { limited = [], rest = [] } = Object.groupBy(unopened, (one) => (tenant.quotas.isLimited(one) ? "limited" : "rest"));
+  const { limited = [], rest = [] } = Object.groupBy(unread, (one) => (tenant.quotas.isLimited(one) ? "limited" : "rest"));
   for (const { shard } of [...limited, ...rest]) {
     await Promise.try(() => shard.usage()).catch(() => undefined);
     await nextTurn();
@@ -105,7 +105,7 @@ function numbersOf(node: ViewedNode, tenant: Tenant): TenantNumbers {
     operations: tenant.times.snapshot(),
     sessions: sessions.length,
     leases: sessions.reduce((sum, { leaseCount }) => sum + leaseCount, 0),
-    namespaces: tenant.namespaces().length,
+    namespaces: tenant.namespaceCount,
     usage: usageOf(tenant),
     limitBytes: bytes,
     limitInodes: inodes,
@@ -191,7 +191,7 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
 export async function statusOf(node: ViewedNode, tenant: string | null): Promise<ResponseOf<"nodeStatus">> {
   const { totalBytes, freeBytes } = diskOf(node);
   const own = tenant === null ? undefined : node.tenants.get(tenant);
-  // Wait only for the caller's tenant: opening all shards could take too long. Report the rest even if one of them fails.
+  // Wait only for the caller's tenant: reading all shards could take too long. Report the rest even if one of them fails.
   await Promise.resolve(own?.knownUsage()).catch(() => undefined);
   const numbers = tenant === null ? tenantNumbers(node) : own === undefined ? [] : [numbersOf(node, own)];
   const named = new Set(numbers.map((one) => one.tenant));

@@ -22,9 +22,8 @@ const NO_DISK = { totalBytes: Number.MAX_SAFE_INTEGER, freeBytes: Number.MAX_SAF
 export interface QuotaParts {
   readonly recount: Pick<ChunkRecount, "sized" | "sizeForWrites">;
   readonly limits: () => TenantLimits;
-  readonly namespaces: () => Namespace[];
   readonly currentName: (ns: string) => string;
-  readonly recallBuffered: () => Promise<void>;
+  readonly recallBuffered: (namespace: Namespace) => Promise<void>;
 }
 
 export class NamespaceQuotas {
@@ -56,7 +55,7 @@ export class NamespaceQuotas {
         { space: () => NO_DISK, promised: { bytes: 0 }, isOwnDisk: false },
         () => this.limits(namespace),
         () => this.knownUsage(namespace),
-        { count: () => namespace.leases.exclusive.holderCount, recall: this.#parts.recallBuffered },
+        { count: () => namespace.leases.exclusive.holderCount, recall: () => this.#parts.recallBuffered(namespace) },
       );
       this.#accounts.set(namespace, account);
     }
@@ -117,7 +116,7 @@ export class NamespaceQuotas {
     return Math.max(limit - used.bytes, this.account(namespace).credits.bytes);
   }
 
-  endCredits(session: Uint8Array): void {
-    for (const namespace of this.#parts.namespaces()) this.#accounts.get(namespace)?.credits.end(session);
+  endCredits(namespace: Namespace, session: Uint8Array): void {
+    this.#accounts.get(namespace)?.credits.end(session);
   }
 }

@@ -1,12 +1,13 @@
 /**
  * Counts the bytes that deleting all snapshots would free: the replaced records that they keep, and the chunks that nothing else references.
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
+ * It opens only the namespaces whose snapshots keep something, and those that may share a chunk with them.
  */
 import { withTimeout } from "#common/async/timeout.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
-import type { HistoryUsage, Shard } from "#node/metadata/engine.ts";
+import type { EngineShard, HistoryUsage, Shard } from "#node/metadata/engine.ts";
 import { chargedBytes } from "#node/metadata/tables/chunk-charges.ts";
-import { chunkIdOf } from "#node/metadata/tables/chunk-list.ts";
+import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import type { NamespaceSet } from "#node/tenant/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
@@ -17,17 +18,22 @@ const WAIT_MS = 5_000;
 const LATE_VALID_MS = 600_000;
 /** Chunks that are looked up in a shard between two turns of the event loop: about a millisecond. */
 const STEP_CHUNKS = 256;
+/** A shard's count is kept if it has at most so many chunks, some 10 KiB. With more, counting takes longer than opening the shard. */
+const CACHED_CHUNKS_MAX = 128;
+const NOTHING_KEPT: HistoryUsage = { recordBytes: 0, chunks: new Map() };
 
 type Usage = ResponseOf<"snapshotUsage">;
 
 export class SnapshotUsage {
-  readonly #namespaces: Pick<NamespaceSet, "shards">;
+  readonly #namespaces: Pick<NamespaceSet, "shards" | "chunkIndex">;
   readonly #recount: Pick<ChunkRecount, "sized">;
   /** Running, or finished and not yet returned. */
   #count: Promise<Usage> | null = null;
   #validUntilMs = 0;
+  /** Each count is valid while its shard has the same `state`. */
+  readonly #cached = new WeakMap<Shard, { readonly state: unknown; readonly usage: HistoryUsage }>();
 
-  constructor(namespaces: Pick<NamespaceSet, "shards">, recount: Pick<ChunkRecount, "sized">) {
+  constructor(namespaces: Pick<NamespaceSet, "shards" | "chunkIndex">, recount: Pick<ChunkRecount, "sized">) {
     this.#namespaces = namespaces;
     this.#recount = recount;
   }
@@ -48,21 +54,34 @@ export class SnapshotUsage {
     }
   }
 
-  async #countShard(shard: Shard): Promise<HistoryUsage> {
-    if ((await shard.snapshots()).length > 0) await this.#recount.sized(shard);
-    return await shard.historyUsage();
+  async #countShard(shard: EngineShard): Promise<HistoryUsage> {
+    const totals = shard.totals() ?? (await shard.summary()).totals;
+    // An open shard may still be adding up the history of an earlier release.
+    if (totals.snapshots === 0 || (totals.keptBytes === 0 && shard.isAtRest)) return NOTHING_KEPT;
+    const state = [totals, this.#namespaces.chunkIndex.versionOf(shard)];
+    const cached = this.#cached.get(shard);
+    if (cached !== undefined && Bun.deepEquals(cached.state, state)) return cached.usage;
+    await this.#recount.sized(shard);
+    const usage = await shard.historyUsage();
+    if (usage.chunks.size <= CACHED_CHUNKS_MAX) this.#cached.set(shard, { state, usage });
+    return usage;
   }
 
   async #countAll(): Promise<Usage> {
     const shards = [];
     for (const { name, untilSec, shard } of await this.#namespaces.shards()) {
       // The snapshots of a deleted namespace cannot be deleted.
-      const usage =
-        untilSec === null ? await unlessCorrupt(() => this.#countShard(shard)) : { recordBytes: 0, chunks: new Map<string, number>() };
+      const usage = untilSec === null ? await unlessCorrupt(() => this.#countShard(shard)) : NOTHING_KEPT;
       if (usage !== null) shards.push({ ns: name, shard, ...usage });
     }
     const freed = new Map(shards.flatMap(({ chunks }) => [...chunks]));
-    for (const { shard, chunks } of shards) await unlessCorrupt(() => removeReferenced(freed, shard, chunks));
+    const keptBy = new Map<Shard, HistoryUsage["chunks"]>(shards.map(({ shard, chunks }) => [shard, chunks]));
+    for await (const { shard, ids } of this.#namespaces.chunkIndex.locate([...freed.keys()].map(chunkIdOf))) {
+      // Every referenced chunk is charged, so a shard without a charge need not be opened.
+      const sums = shard.totals()?.sums;
+      if (sums?.isSized === true && sums.chargedBytes === 0) continue;
+      await unlessCorrupt(() => removeReferenced(freed, shard, ids, keptBy.get(shard)));
+    }
     const stored = (sum: number, bytes: number): number => sum + bytes;
     const charged = (sum: number, bytes: number): number => sum + chargedBytes(bytes);
     const keeping = shards.filter(({ recordBytes }) => recordBytes > 0);
@@ -73,11 +92,17 @@ export class SnapshotUsage {
   }
 }
 
-/** Removes from `names` the chunks that the shard references, other than those in `except`. */
-async function removeReferenced(names: Map<string, number>, shard: Shard, except: ReadonlyMap<string, number>): Promise<void> {
+/** Removes from `names` those of `ids` that the shard references, other than those in `except`. */
+async function removeReferenced(
+  names: Map<string, number>,
+  shard: Shard,
+  ids: readonly Uint8Array[],
+  except?: ReadonlyMap<string, number>,
+): Promise<void> {
   let looked = 0;
-  for (const name of names.keys()) {
-    if (!except.has(name) && (await shard.holdsChunk(chunkIdOf(name), 0))) names.delete(name);
+  for (const id of ids) {
+    const name = chunkName(id);
+    if (names.has(name) && except?.has(name) !== true && (await shard.holdsChunk(id, 0))) names.delete(name);
     if (++looked % STEP_CHUNKS === 0) await new Promise((resolve) => setImmediate(resolve));
   }
 }

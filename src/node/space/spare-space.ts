@@ -59,6 +59,8 @@ export class SpareSpace {
   readonly #tenants: ReadonlyMap<string, Tenant>;
   readonly #collector: Collector;
   readonly #work = new WeakMap<Tenant, Work>();
+  /** When background work in a namespace last asked for a loan, or returned one. */
+  readonly #askedAtMs = new WeakMap<Namespace, number>();
 
   constructor(tenants: ReadonlyMap<string, Tenant>, collector: Collector) {
     this.#tenants = tenants;
@@ -69,6 +71,8 @@ export class SpareSpace {
   async borrow(tenant: Tenant, session: Session, request: RequestOf<"spareBorrow">): Promise<ResponseOf<"spareBorrow">> {
     const { ns, loan: id, bytes } = request;
     this.#endLoan(tenant, session, id);
+    const asking = tenant.find(ns);
+    if (asking !== undefined) this.#askedAtMs.set(asking, performance.now());
     if (bytes === 0) return { granted: 0, obstacle: "none" };
     const needed = Math.min(request.needed, LOAN_MAX_BYTES);
     const namespace = tenant.namespace(ns);
@@ -90,8 +94,17 @@ export class SpareSpace {
   }
 
   /** See the message `spareRecall`. @returns whether space is about to come back */
-  recall(tenant: Tenant, session: Session, overQuota: boolean): boolean {
+  recall(tenant: Tenant, session: Session, { ns, overQuota }: RequestOf<"spareRecall">): boolean {
+    if (overQuota && this.#isFullByItself(tenant, ns)) return false;
     return (overQuota ? [tenant] : this.#onDiskOf(tenant)).map((one) => this.#recallFrom(one, session)).includes(true);
+  }
+
+  /** Whether the namespace's own quota has refused a write, and it has no background work. The work of others cannot return such space. */
+  #isFullByItself(tenant: Tenant, ns: string): boolean {
+    const namespace = tenant.find(ns);
+    if (namespace === undefined || !tenant.quotas.isLimited(namespace)) return false;
+    const lastMs = Math.max(tenant.space.refusedAtMs, this.#askedAtMs.get(namespace) ?? Number.NEGATIVE_INFINITY);
+    return performance.now() - lastMs > LOAN_MAX_MS;
   }
 
   #recallFrom(tenant: Tenant, session: Session): boolean {

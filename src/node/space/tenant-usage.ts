@@ -1,10 +1,12 @@
 /**
  * Sums up the usage of a tenant's shards. A shard that cannot be read must not stop the writes of the others, so it counts with its last
  * figures of this run, if it has any. It takes no writes meanwhile.
+ *
+ * Each write under a tenant's quota asks for the sum, so only the shards that were used since the last sum are read again.
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import type { Shard } from "#node/metadata/engine.ts";
+import type { EngineShard } from "#node/metadata/engine.ts";
 import { isCorruption } from "#node/metadata/tables/errors.ts";
 import type { Usage } from "./space-account.ts";
 
@@ -12,7 +14,7 @@ import type { Usage } from "./space-account.ts";
 const RETRY_MS = 30_000;
 
 /** Called for a shard with chunks of unknown size. null: go on without them. */
-type AwaitSizes = (shard: Shard) => Promise<void> | null;
+type AwaitSizes = (shard: EngineShard) => Promise<void> | null;
 
 interface Counted extends Usage {
   /** By performance.now(); 0 while the shard is readable. */
@@ -20,49 +22,78 @@ interface Counted extends Usage {
 }
 
 interface UsageParts {
-  readonly shards: () => Shard[];
   /** The bytes that no shard counts. */
   readonly outsideBytes: () => number;
-  readonly onUnreadable: (shard: Shard, error: NodeError) => void;
+  readonly onUnreadable: (shard: EngineShard, error: NodeError) => void;
 }
 
 export class TenantUsage {
   readonly #parts: UsageParts;
-  readonly #counted = new WeakMap<Shard, Counted>();
+  readonly #counted = new Map<EngineShard, Counted>();
+  /** The sum of #counted. */
+  readonly #total: Usage = { inodes: 0, bytes: 0 };
+  /** The entries of #counted that may be out of date. */
+  readonly #stale = new Map<EngineShard, Counted>();
+  /** Pending while a shard's figures wait for a time slice. Shards are read one at a time, whoever asks. */
+  #reading: Promise<unknown> | null = null;
 
   constructor(parts: UsageParts) {
     this.#parts = parts;
   }
 
-  /** Synchronous once all shards were open and have their sizes. @throws NodeError */
+  add(shard: EngineShard): void {
+    const counted = { inodes: 0, bytes: 0, retryAtMs: 0 };
+    this.#counted.set(shard, counted);
+    this.#stale.set(shard, counted);
+  }
+
+  remove(shard: EngineShard): void {
+    const counted = this.#counted.get(shard);
+    if (counted !== undefined) this.#set(counted, 0, 0);
+    this.#counted.delete(shard);
+    this.#stale.delete(shard);
+  }
+
+  /** Synchronous once all shards were read and have their sizes. @throws NodeError */
   sum(awaitSizes: AwaitSizes): MaybePromise<Usage> {
-    const sum = { inodes: 0, bytes: this.#parts.outsideBytes() };
-    const waits: Promise<unknown>[] = [];
-    for (const shard of this.#parts.shards()) {
-      let counted = this.#counted.get(shard);
-      if (counted === undefined) {
-        counted = { inodes: 0, bytes: 0, retryAtMs: 0 };
-        this.#counted.set(shard, counted);
-      }
-      const wait = this.#update(shard, counted, awaitSizes);
-      if (wait !== null) waits.push(wait);
-      sum.inodes += counted.inodes;
-      sum.bytes += counted.bytes;
+    for (const [shard, counted] of this.#stale) {
+      const wait = this.#reading ?? this.#update(shard, counted, awaitSizes);
+      if (wait !== null) return wait.then(() => this.sum(awaitSizes));
     }
-    return waits.length === 0 ? sum : Promise.all(waits).then(() => this.sum(awaitSizes));
+    return { inodes: this.#total.inodes, bytes: this.#total.bytes + this.#parts.outsideBytes() };
+  }
+
+  #set(counted: Counted, inodes: number, bytes: number): void {
+    this.#total.inodes += inodes - counted.inodes;
+    this.#total.bytes += bytes - counted.bytes;
+    counted.inodes = inodes;
+    counted.bytes = bytes;
+  }
+
+  #keepUntilChange(shard: EngineShard, counted: Counted): void {
+    const markStale = (): void => {
+      if (this.#counted.get(shard) === counted) this.#stale.set(shard, counted);
+    };
+    if (shard.beforeChange(markStale)) this.#stale.delete(shard);
   }
 
   /** After a promise, call it again. */
-  #update(shard: Shard, counted: Counted, awaitSizes: AwaitSizes): Promise<unknown> | null {
+  #update(shard: EngineShard, counted: Counted, awaitSizes: AwaitSizes): Promise<unknown> | null {
     if (counted.retryAtMs > 0 && performance.now() < counted.retryAtMs) return null;
     try {
       const records = shard.usage();
       const chunks = records instanceof Promise ? records : shard.chunkSums();
-      if (records instanceof Promise || chunks instanceof Promise)
-        return Promise.resolve(chunks).catch((error: unknown) => this.#failed(shard, counted, error));
-      counted.inodes = records.inodes;
-      counted.bytes = records.bytes + chunks.countedBytes;
+      if (records instanceof Promise || chunks instanceof Promise) {
+        this.#reading = Promise.resolve(chunks)
+          .catch((error: unknown) => this.#failed(shard, counted, error))
+          .finally(() => {
+            this.#reading = null;
+          });
+        return this.#reading;
+      }
+      this.#set(counted, records.inodes, records.bytes + chunks.countedBytes);
       counted.retryAtMs = 0;
+      if (chunks.isSized) this.#keepUntilChange(shard, counted);
       const sizing = chunks.isSized ? null : awaitSizes(shard);
       // Any other failure of the sizing is the store's.
       return sizing?.catch((error: unknown) => (isCorruption(error) ? this.#failed(shard, counted, error) : Promise.reject(error))) ?? null;
@@ -72,7 +103,9 @@ export class TenantUsage {
     }
   }
 
-  #failed(shard: Shard, counted: Counted, error: unknown): void {
+  #failed(shard: EngineShard, counted: Counted, error: unknown): void {
+    // Its namespace was deleted meanwhile.
+    if (!this.#counted.has(shard)) return;
     if (!(error instanceof NodeError) || (error.code !== "damaged" && error.code !== "io")) throw error;
     if (counted.retryAtMs === 0) this.#parts.onUnreadable(shard, error);
     counted.retryAtMs = performance.now() + RETRY_MS;

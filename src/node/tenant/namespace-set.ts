@@ -5,23 +5,25 @@
 import { NodeError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "#common/protocol/limits.ts";
 import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "#common/protocol/messages.ts";
-import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import { calledNow, originalsOf } from "#common/protocol/model/renamed-namespaces.ts";
 import { ChangeTurns } from "#node/coherence/leases/change-turns.ts";
+import type { BufferingCount } from "#node/coherence/leases/exclusive-leases.ts";
 import { LeaseBudget } from "#node/coherence/leases/lease-budget.ts";
 import { NamespaceLeases } from "#node/coherence/leases/leases.ts";
 import { WriteQueues } from "#node/coherence/leases/write-queues.ts";
 import type { Mounts } from "#node/coherence/open-files/mounts.ts";
 import { UnlinkedFiles } from "#node/coherence/open-files/unlinked-files.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
-import type { MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
+import type { EngineShard, MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
+import type { TenantUsage } from "#node/space/tenant-usage.ts";
 import { NamespaceSnapshots } from "./namespace-snapshots.ts";
 import type { ChunkHolds } from "./references/chunk-holds.ts";
 import { ChunkIndex } from "./references/chunk-index.ts";
 
 export interface Namespace {
   readonly name: string;
-  readonly shard: Shard;
+  readonly shard: EngineShard;
   readonly leases: NamespaceLeases<Session>;
   readonly turns: ChangeTurns<Session>;
   readonly queues: WriteQueues<Session>;
@@ -32,6 +34,7 @@ export interface Namespace {
 interface NamespaceSetParts {
   readonly mounts: Mounts;
   readonly holds: ChunkHolds;
+  readonly usage: Pick<TenantUsage, "add" | "remove">;
   readonly limits: () => TenantLimits;
   /** Commits a delta of the node itself, which deletes unlinked files. */
   readonly commit: (namespace: Namespace, delta: Delta) => Promise<CommitResult>;
@@ -42,13 +45,14 @@ interface NamespaceSetParts {
 export class NamespaceSet {
   /** Covers the shards of allShards(). */
   readonly chunkIndex = new ChunkIndex(() => this.#moving);
+  readonly buffering: BufferingCount = { sessions: 0 };
   readonly #tenant: string;
   readonly #parts: NamespaceSetParts;
   readonly #leaseBudget = new LeaseBudget();
   readonly #engine: MetadataEngine;
   readonly #live = new Map<string, Namespace>();
   /** Deleted namespaces, by id. They are inaccessible, but their chunks are kept. */
-  readonly #retired = new Map<string, RetiredShard & { readonly shard: Shard }>();
+  readonly #retired = new Map<string, RetiredShard & { readonly shard: EngineShard }>();
   #renamed: RenamedNamespaces | null = null;
   #changes = 0;
   #lastChange: Promise<unknown> = Promise.resolve();
@@ -71,7 +75,7 @@ export class NamespaceSet {
   async #openRetired(retired: RetiredShard): Promise<void> {
     const shard = await this.#engine.open(this.#tenant, retired.id);
     this.#retired.set(retired.id, { ...retired, shard });
-    this.chunkIndex.add(shard);
+    this.#track(shard);
   }
 
   async #open(name: string): Promise<Namespace> {
@@ -94,8 +98,29 @@ export class NamespaceSet {
       unlinked,
     };
     this.#live.set(name, namespace);
-    this.chunkIndex.add(shard);
+    leases.exclusive.countIn(this.buffering);
+    this.#track(shard);
     return namespace;
+  }
+
+  #unlist(ns: string): void {
+    this.get(ns).leases.exclusive.countIn(null);
+    this.#live.delete(ns);
+  }
+
+  #track(shard: EngineShard): void {
+    this.chunkIndex.add(shard);
+    this.#parts.usage.add(shard);
+  }
+
+  #untrack(shard: EngineShard): void {
+    this.chunkIndex.remove(shard);
+    this.#parts.usage.remove(shard);
+  }
+
+  /** Without the retired ones. */
+  get count(): number {
+    return this.#live.size;
   }
 
   all(): Namespace[] {
@@ -123,7 +148,7 @@ export class NamespaceSet {
 
   /** The original name for a current name, or null. */
   #byName(name: string): string | null {
-    return this.names().find((ns) => this.currentName(ns) === name) ?? null;
+    return originalsOf(this.#renamed, name).find((ns) => this.#live.has(ns)) ?? null;
   }
 
   /** Deletions use the current name, because a former name may now mean another namespace. @throws NodeError "not_found" */
@@ -198,17 +223,17 @@ export class NamespaceSet {
         if (entries.length > 0) throw new NodeError("not_empty", `namespace ${name} is not empty`);
         if ((await shard.snapshots()).length > 0) throw new NodeError("not_empty", `namespace ${name} has snapshots`);
       }
-      await this.#deleteShard(ns, shard, () => this.#live.delete(ns));
+      await this.#deleteShard(ns, shard, () => this.#unlist(ns));
     });
     await leases.touch(null, leases.inos());
   }
 
   /** Nothing lists the chunks that only this shard referenced, so a sweep has to find them. */
-  async #deleteShard(id: string, shard: Shard, unlist: () => void): Promise<void> {
+  async #deleteShard(id: string, shard: EngineShard, unlist: () => void): Promise<void> {
     // A corrupt database can be deleted, too.
     const sums = await Promise.try(() => shard.chunkSums()).catch(() => null);
     unlist();
-    this.chunkIndex.remove(shard);
+    this.#untrack(shard);
     this.#parts.onDeleted(sums?.countedBytes ?? 0);
     const count = await Promise.try(() => shard.chunkCount()).catch(() => 0);
     await this.#engine.delete(this.#tenant, id);
@@ -224,8 +249,8 @@ export class NamespaceSet {
         throw new NodeError("bad_request", `${RETIRED_MAX} deleted namespaces are kept, which is the limit; delete this one permanently`);
       await snapshots.unlessHeld(async () => {
         await leases.exclusive.recallAll();
-        this.#live.delete(ns);
-        this.chunkIndex.remove(shard);
+        this.#unlist(ns);
+        this.#untrack(shard);
         await this.#move(
           this.#engine.retire(this.#tenant, ns, Math.ceil(Date.now() / 1_000) + keepSeconds).then((retired) => this.#openRetired(retired)),
         );
@@ -242,7 +267,7 @@ export class NamespaceSet {
       if (this.#live.has(retired.namespace) || this.#byName(name) !== null)
         throw new NodeError("exists", `there is a new namespace ${name}: delete or rename that one first`);
       this.#retired.delete(retired.id);
-      this.chunkIndex.remove(retired.shard);
+      this.#untrack(retired.shard);
       await this.#move(this.#engine.revive(this.#tenant, retired).then(() => this.#open(retired.namespace)));
     });
   }
@@ -271,7 +296,7 @@ export class NamespaceSet {
   }
 
   /** All shards, retired ones first. `untilSec` is the end of a retired shard's retention. */
-  async shards(): Promise<{ name: string; untilSec: number | null; shard: Shard }[]> {
+  async shards(): Promise<{ name: string; untilSec: number | null; shard: EngineShard }[]> {
     while (this.#moving !== null) await this.#moving;
     const retired = [...this.#retired.values()].map(({ namespace, untilSec, shard }) => ({ name: namespace, untilSec, shard }));
     return [...retired, ...this.all().map(({ name, shard }) => ({ name, untilSec: null, shard }))];

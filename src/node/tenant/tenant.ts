@@ -14,6 +14,7 @@ import { NODE_SESSION_ID } from "#common/protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunks/chunk-store.ts";
 import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
 import { Mounts } from "#node/coherence/open-files/mounts.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
 import type { DiskSpace } from "#node/datadir/disk/disk-space.ts";
 import type { MetadataEngine, Shard } from "#node/metadata/engine.ts";
 import { then } from "#node/replies.ts";
@@ -59,6 +60,7 @@ export class Tenant {
   readonly #usage: TenantUsage;
   readonly #commits: CommitPath;
   readonly #limits: () => TenantLimits;
+  readonly #visited = new WeakMap<Session, Set<string>>();
 
   constructor(
     name: string,
@@ -75,14 +77,22 @@ export class Tenant {
       limits,
       () => then(this.knownUsage(), ({ inodes, bytes }) => ({ inodes, bytes: bytes - this.exemptBytes })),
       {
-        count: () => this.namespaces().reduce((sum, { leases }) => sum + leases.exclusive.holderCount, 0),
+        count: () => this.#namespaces.buffering.sessions,
         recall: () => this.recallBuffered(),
       },
       metadataDisk,
     );
+    this.#usage = new TenantUsage({
+      outsideBytes: () => this.chunkUsage.outsideBytes,
+      onUnreadable: (shard, err) => {
+        const namespace = this.namespaces().find((one) => one.shard === shard)?.name;
+        logger?.warn({ tenant: name, namespace, err }, "a namespace cannot be read: the tenant's usage may be too low");
+      },
+    });
     this.#namespaces = new NamespaceSet(name, engine, {
       mounts: this.mounts,
       holds: this.holds,
+      usage: this.#usage,
       limits,
       commit: (namespace, delta) => this.commit(namespace, { id: NODE_SESSION_ID, session: null }, delta),
       onDeleted: (countedBytes) => this.chunkUsage.shardDeleted(countedBytes),
@@ -90,28 +100,19 @@ export class Tenant {
     this.chunkUsage = new ChunkUsage(this.#namespaces, this.holds, chunks, (err) =>
       logger?.warn({ tenant: name, err }, "recounting the stored bytes failed: the usage may be wrong until a later recount succeeds"),
     );
-    this.#usage = new TenantUsage({
-      shards: () => this.#namespaces.allShards(),
-      outsideBytes: () => this.chunkUsage.outsideBytes,
-      onUnreadable: (shard, err) => {
-        const namespace = this.namespaces().find((one) => one.shard === shard)?.name;
-        logger?.warn({ tenant: name, namespace, err }, "a namespace cannot be read: the tenant's usage may be too low");
-      },
-    });
     const { recount } = this.chunkUsage;
     this.quotas = new NamespaceQuotas({
       recount,
       limits,
-      namespaces: () => this.namespaces(),
       currentName: (ns) => this.currentName(ns),
-      recallBuffered: () => this.recallBuffered(),
+      recallBuffered: (namespace) => this.#commits.recallBufferedIn(namespace),
     });
     this.snapshotUsage = new SnapshotUsage(this.#namespaces, recount);
     this.#references = new ChunkReferences(chunks, this.holds, this.space, this.#namespaces, this.chunkUsage);
     this.#commits = new CommitPath(this.#namespaces, this.#references, this.space, this.quotas, this.locks, limits);
   }
 
-  /** Inodes of all namespaces, and bytes of records and deduplicated chunks. Synchronous once all shards were open and have their sizes. */
+  /** Inodes of all namespaces, and bytes of records and deduplicated chunks. Synchronous once all shards were read and have their sizes. */
   usage(): MaybePromise<Usage> {
     return this.#usage.sum((shard) => this.chunkUsage.recount.sized(shard));
   }
@@ -135,9 +136,19 @@ export class Tenant {
   }
 
   /** Ends a session's credits, of the tenant and of its namespaces. */
-  endCredits(session: Uint8Array): void {
-    this.space.credits.end(session);
-    this.quotas.endCredits(session);
+  endCredits(session: Session): void {
+    this.space.credits.end(session.id);
+    for (const namespace of this.visitedBy(session)) this.quotas.endCredits(namespace, session.id);
+  }
+
+  /** Call before the session can get a lease, an open file or credit in the namespace. */
+  visit(session: Session, ns: string): void {
+    if (this.find(ns) !== undefined) this.#visited.getOrInsertComputed(session, () => new Set()).add(ns);
+  }
+
+  /** The namespaces in which the session may hold anything, also from the node's previous run. */
+  visitedBy(session: Session): Namespace[] {
+    return [...new Set([...session.namespaces, ...(this.#visited.get(session) ?? [])])].flatMap((ns) => this.find(ns) ?? []);
   }
 
   // Namespaces
@@ -148,6 +159,10 @@ export class Tenant {
 
   namespaces(): Namespace[] {
     return this.#namespaces.all();
+  }
+
+  get namespaceCount(): number {
+    return this.#namespaces.count;
   }
 
   names(): string[] {
@@ -230,8 +245,8 @@ export class Tenant {
     return this.#commits.flush(namespace);
   }
 
-  limitsChanged(): Promise<void> {
-    return this.#commits.limitsChanged();
+  limitsChanged(ns?: string): Promise<void> {
+    return this.#commits.limitsChanged(ns);
   }
 
   // Chunks

@@ -1,5 +1,6 @@
 import { afterEach, expect, jest, test } from "bun:test";
 import { FairScheduler } from "./fair-scheduler.ts";
+import type { WorkQueue } from "./time-slices.ts";
 
 /** The virtual time that one turn of the event loop takes. */
 const TURN_MS = 0.05;
@@ -45,7 +46,7 @@ async function turnUntil(done: Promise<unknown>): Promise<void> {
 }
 
 /** Work that runs piece by piece, whenever its tenant's queue may run. */
-function queue(tenantQueue: ReturnType<FairScheduler["tenantQueue"]>, pieces: (() => void)[]): Promise<void> {
+function queue(tenantQueue: WorkQueue, pieces: (() => void)[]): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   const go = (): boolean => {
     while (pieces.length > 0 && tenantQueue.mayRun) tenantQueue.run(pieces.shift() as () => void);
@@ -111,6 +112,80 @@ test("[NODE-5] a tenant that overruns its slice waits longer, within a bound, an
   for (let i = 0; i < 5; i++) {
     alone.run(() => busyFor(10));
     await turnUntil(alone.ready());
+  }
+});
+
+/** Keeps a queue busy with steps of `stepMs` from each of `connections`, until the result is disposed. */
+function flood(workQueue: WorkQueue, connections: number, stepMs: number): { usedMs: number } & Disposable {
+  let isOver = false;
+  const load = {
+    usedMs: 0,
+    [Symbol.dispose]: () => {
+      isOver = true;
+    },
+  };
+  for (let i = 0; i < connections; i++) {
+    workQueue.wait(() => {
+      while (!isOver && workQueue.mayRun) {
+        workQueue.run(() => busyFor(stepMs));
+        load.usedMs += stepMs;
+      }
+      return !isOver;
+    });
+  }
+  return load;
+}
+
+test.each([4, 40])("[NODE-13] a namespace with %i connections and long requests gets no more time than one with one", async (count) => {
+  useVirtualTime();
+  const { namespaces } = new FairScheduler().tenantQueue("t");
+  using many = flood(namespaces.add("many"), count, 5);
+  using one = flood(namespaces.add("one"), 1, 0.1);
+  await pass(500);
+  expect(many.usedMs / one.usedMs).toBeWithin(0.9, 1.1);
+  expect(many.usedMs + one.usedMs).toBeGreaterThan(400);
+});
+
+test.each([4, 40])("[NODE-5] a tenant with %i busy namespaces gets no more time than another", async (count) => {
+  useVirtualTime();
+  const scheduler = new FairScheduler();
+  using loads = new DisposableStack();
+  const many = Array.from({ length: count }, (_, i) => loads.use(flood(scheduler.tenantQueue("many").namespaces.add(`n${i}`), 1, 0.1)));
+  const one = loads.use(flood(scheduler.tenantQueue("one").namespaces.add("n"), 1, 0.1));
+  await pass(500);
+  expect(many.reduce((sum, { usedMs }) => sum + usedMs, 0) / one.usedMs).toBeWithin(0.8, 1.2);
+});
+
+test("[NODE-13] a namespace keeps all the time while others send only heartbeats, and owes nothing for it later", async () => {
+  useVirtualTime();
+  const { namespaces } = new FairScheduler().tenantQueue("t");
+  using first = flood(namespaces.add("first"), 1, 0.1);
+  const beginMs = nowMs;
+  while (nowMs < beginMs + 500) {
+    await turnUntil(queue(namespaces.common, [() => busyFor(0.01)]));
+    await pass(5);
+  }
+  expect(first.usedMs / (nowMs - beginMs)).toBeGreaterThan(0.95);
+  first.usedMs = 0;
+  using second = flood(namespaces.add("second"), 1, 0.1);
+  await pass(200);
+  expect(first.usedMs / second.usedMs).toBeWithin(0.8, 1.2);
+});
+
+test.each([4, 40])("[NODE-13] an operation of several requests waits for one long request of %i connections", async (count) => {
+  useVirtualTime();
+  const { namespaces } = new FairScheduler().tenantQueue("t");
+  const light = namespaces.add("light");
+  using heavy = flood(namespaces.add("heavy"), count, 6);
+  await pass(50);
+  for (let operation = 0; operation < 30; operation++) {
+    const beforeMs = heavy.usedMs;
+    for (let request = 0; request < 4; request++) {
+      await turnUntil(light.ready().then(() => light.run(() => busyFor(0.05))));
+      await turn();
+    }
+    expect(heavy.usedMs - beforeMs).toBeLessThanOrEqual(6);
+    await pass(operation % 3);
   }
 });
 

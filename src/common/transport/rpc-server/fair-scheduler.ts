@@ -2,39 +2,32 @@
  * Shares the node's one thread fairly between tenants, so that heavy ones cannot starve light ones. Each tenant has a queue, and its work
  * is timed and charged to that queue's credit. A queue without credit waits for its next time slice. Slices of SLICE_MS go round-robin to
  * the waiting queues, and the event loop reads the sockets between rounds. A queue with credit is served at once, and the others are then
- * held back briefly for its next request.
+ * held back briefly for its next request. namespace-queues.ts shares a tenant's slices among its namespaces.
  */
-import { MIB } from "#common/protocol/limits.ts";
+import { NamespaceQueues } from "./namespace-queues.ts";
+import {
+  ALONE_AFTER_MS,
+  DEBT_MAX_MS,
+  HELD_MAX_MS,
+  HOLD_MS,
+  runWaiting,
+  SAVED_MAX_MS,
+  SLICE_MS,
+  type SlicedWork,
+  TLS_MS_PER_BYTE,
+  type WorkQueue,
+  whenReady,
+} from "./time-slices.ts";
 
-/** A tenant that has been the only active one for ALONE_AFTER_MS may run ALONE_MS beyond its credit before it yields to the event loop. */
-const ALONE_AFTER_MS = 20;
+/** A tenant that is alone may run this long beyond its credit before it yields to the event loop. */
 const ALONE_MS = 8;
-/** One time slice: too short for a client to notice, and long compared with its overhead (about 50 us). */
-const SLICE_MS = 0.25;
-/** Limit on the credit that an idle queue saves up. With it, one slow fsync does not put a light tenant behind the heavy ones. */
-const SAVED_MAX_MS = 4;
-/**
- * A queue that overruns its slice (one large request) waits as long while others are active. This limit on the debt guarantees progress.
- */
-const DEBT_MAX_MS = 100;
-/**
- * A client operation is several sequential requests. After each request of a light tenant, heavy ones are held back for HOLD_MS, so that
- * the operation waits for one round in total. They are held for at most HELD_MAX_MS since the last round.
- */
-const HOLD_MS = 1;
-const HELD_MAX_MS = 4;
 /** Debts are rechecked at least this often, since they are void once the other tenants are idle. */
 const RECHECK_MS = 10;
 /** The shortest reliable timer. Work that is due sooner runs right after the sockets are read. */
 const TIMER_MIN_MS = 0.5;
-/** The CPU cost of receiving a MiB over TLS, or of sending one that the socket did not take at once. Measured: 0.6 to 1.2 ms. */
-const TLS_MS_PER_MIB = 0.8;
 
 /** Limit on the memory of one tenant's requests, from arrival to response: 64 chunks, and the commits of their stream. Beyond it, its connections are not read. */
 const HELD_MAX_BYTES = 264 * 1024 * 1024;
-
-/** Runs pending work while TenantQueue.mayRun holds. Returns whether more is left. */
-export type TenantQueueWork = () => boolean;
 
 /** A connection whose reading can be paused. */
 export interface TenantQueueReader {
@@ -126,14 +119,16 @@ export class FairScheduler {
     this.#roundMs = nowMs;
     for (const tenantQueue of [...this.#throttled]) {
       this.#throttled.delete(tenantQueue);
-      tenantQueue.runSlice(nowMs, this.isAlone(tenantQueue));
+      // From the start of the round, a queue would be credited with the slices of those before it.
+      tenantQueue.runSlice(performance.now(), this.isAlone(tenantQueue));
       if (tenantQueue.mayRun && !tenantQueue.waits) continue;
       this.throttle(tenantQueue);
     }
   }
 }
 
-export class TenantQueue {
+export class TenantQueue implements WorkQueue {
+  readonly namespaces = new NamespaceQueues(this);
   readonly #scheduler: FairScheduler;
   #creditMs = SLICE_MS;
   /** The time up to which elapsed time has been credited. */
@@ -141,8 +136,8 @@ export class TenantQueue {
   /** Connections that are read while it has credit. */
   readonly #readers = new Set<TenantQueueReader>();
   #readersWait = false;
-  /** Connections and shards with pending work, in order. */
-  readonly #waiting = new Set<TenantQueueWork>();
+  /** Pending work, in order. All of its namespaces are one entry. */
+  readonly #waiting = new Set<SlicedWork>();
   #depth = 0;
   #heldBytes = 0;
   /** Connections that resume reading when memory is released. */
@@ -178,7 +173,7 @@ export class TenantQueue {
   /** Charges the TLS cost of bytes received or still to be sent, which is incurred outside run(). */
   transferred(bytes: number): void {
     this.#scheduler.ran(this, performance.now());
-    this.#charge((bytes / MIB) * TLS_MS_PER_MIB);
+    this.#charge(bytes * TLS_MS_PER_BYTE);
     if (this.#readersWait || this.mayRun || this.#scheduler.isAlone(this)) return;
     this.#readersWait = true;
     for (const reader of this.#readers) reader.setThrottled(true);
@@ -196,7 +191,6 @@ export class TenantQueue {
     if (this.#creditMs <= 0) this.#scheduler.throttle(this);
   }
 
-  /** Runs `work` now, and charges its time. */
   run<T>(work: () => T): T {
     // Nested work is already being timed.
     if (this.#depth > 0) return work();
@@ -213,17 +207,8 @@ export class TenantQueue {
     }
   }
 
-  /** Resolves when it may run. */
-  async ready(): Promise<void> {
-    while (!this.mayRun) {
-      await new Promise<void>((resolve) => {
-        const work = () => {
-          resolve();
-          return false;
-        };
-        this.wait(work);
-      });
-    }
+  ready(): Promise<void> {
+    return whenReady(this);
   }
 
   hold(bytes: number): void {
@@ -250,14 +235,9 @@ export class TenantQueue {
     }
   }
 
-  /** Calls `work` in this queue's next time slice. */
-  wait(work: TenantQueueWork): void {
+  wait(work: SlicedWork): void {
     this.#waiting.add(work);
     this.#scheduler.throttle(this);
-  }
-
-  cancel(work: TenantQueueWork): void {
-    this.#waiting.delete(work);
   }
 
   /** Runs one time slice. Unless the queue is `alone`, elapsed time must repay its debt first. */
@@ -269,11 +249,7 @@ export class TenantQueue {
       this.#creditMs = this.#creditMs > -SLICE_MS ? Math.min(SLICE_MS, this.#creditMs + SLICE_MS) : this.#creditMs;
     }
     this.#repaidMs = nowMs;
-    for (const work of [...this.#waiting]) {
-      if (!this.mayRun) return;
-      this.#waiting.delete(work);
-      if (work()) this.#waiting.add(work);
-    }
+    runWaiting(this, this.#waiting);
     if (!this.#readersWait || !this.mayRun) return;
     this.#readersWait = false;
     for (const reader of this.#readers) reader.setThrottled(false);

@@ -28,6 +28,8 @@ import { BASE_TERMS, CAPABILITIES, type Capabilities } from "#common/protocol/ne
 import { giveBuffer, takeBuffer } from "../buffer-pool.ts";
 import type { Connection } from "../transport.ts";
 import type { TenantQueue, TenantQueueReader } from "./fair-scheduler.ts";
+import type { NamespaceQueue } from "./namespace-queues.ts";
+import { TLS_MS_PER_BYTE } from "./time-slices.ts";
 
 /** The operations that a client may request. Recalls go the other way. */
 export type ClientOpName = Exclude<OpName, NodeCallName>;
@@ -64,6 +66,13 @@ export interface FrameHandler {
   onClose?(reason: string): void;
 }
 
+/** Where a connection's requests wait for the thread. They start in their order of arrival, also across queues. */
+export interface RequestQueues {
+  readonly tenant: TenantQueue;
+  /** One of the tenant's queues. */
+  queueOf(op: ClientOpName, request: RequestOf<ClientOpName>): NamespaceQueue;
+}
+
 export interface FrameSession {
   readonly connection: Connection;
   /** As negotiated in hello. */
@@ -79,8 +88,8 @@ export interface FrameSession {
   call<O extends NodeCallName>(op: O, request: RequestOf<O>, timeoutMs: number): Promise<ResponseOf<O>>;
   /** Refuses new requests as "shutting_down", and resolves when those in flight have completed or the peer has left. */
   drain(): Promise<void>;
-  /** Marks the peer as authenticated: lifts the size limits, and schedules it in this queue. */
-  greeted(tenantQueue?: TenantQueue): void;
+  /** Marks the peer as authenticated: lifts the size limits, and schedules it in these queues. */
+  greeted(queues?: RequestQueues): void;
   close(reason: string): void;
 }
 
@@ -97,6 +106,9 @@ const TROUBLE_LOG_MS = 10_000;
 
 /** Shorter pauses are ordinary scheduling, and delay no heartbeat by much. */
 const HELD_BACK_MS = 1_000;
+
+/** Decoding such a header takes microseconds, so it need not wait for a time slice of its tenant. */
+const DECODED_EARLY_MAX_BYTES = 4_096;
 
 const NO_BODY: readonly Uint8Array[] = [];
 
@@ -130,7 +142,11 @@ class FrameServer implements FrameSession {
   #pausedAtMs = 0;
   #owesHello = false;
   #starting = false;
-  #tenantQueue: TenantQueue | null = null;
+  #queues: RequestQueues | null = null;
+  /** The queue of the request that was decoded last. */
+  #queue: NamespaceQueue | null = null;
+  /** The first waiting request, if it has been decoded to find its queue. */
+  #decoded: RequestOf<ClientOpName> | null = null;
   #heldBytes = 0;
   /** The tenant's requests are at their memory limit. */
   #lacksMemory = false;
@@ -147,10 +163,10 @@ class FrameServer implements FrameSession {
     this.#lacksMemory = false;
     if (!this.#closed) this.#startWaiting();
   };
-  /** Starts waiting requests in the tenant's time slice. */
+  /** Starts waiting requests in a time slice. The first one that is left asks its own queue for another. */
   readonly #runSlice = (): boolean => {
     if (!this.#closed) this.#startWaiting();
-    return this.#waiting.length > 0 && !this.#closed && this.#hasSpace(this.#waiting[0] as Frame);
+    return false;
   };
   #draining: { promise: Promise<void>; resolve: () => void } | null = null;
   #closed = false;
@@ -176,6 +192,10 @@ class FrameServer implements FrameSession {
       this.#decoder.bodyMaxBytes = HELLO_PART_MAX_BYTES;
     }
     connection.deliverTo({ onData: (bytes) => this.#push(bytes), onClose: (reason) => this.#onClose(reason) });
+  }
+
+  get #tenantQueue(): TenantQueue | null {
+    return this.#queues?.tenant ?? null;
   }
 
   get inFlight(): number {
@@ -213,10 +233,10 @@ class FrameServer implements FrameSession {
     return this.#draining.promise;
   }
 
-  greeted(tenantQueue?: TenantQueue): void {
+  greeted(queues?: RequestQueues): void {
     this.#isUnauthenticated = false;
-    this.#tenantQueue = tenantQueue ?? null;
-    if (!this.#closed) tenantQueue?.addReader(this.#reader);
+    this.#queues = queues ?? null;
+    if (!this.#closed) queues?.tenant.addReader(this.#reader);
     this.#decoder.headerMaxBytes = FRAME_HEADER_MAX_BYTES;
     this.#decoder.bodyMaxBytes = FRAME_BODY_MAX_BYTES;
   }
@@ -281,19 +301,33 @@ class FrameServer implements FrameSession {
       this.#responded(frame);
       return;
     }
-    const tenantQueue = this.#tenantQueue;
-    if (this.#waiting.length > 0 || !this.#hasSpace(frame)) {
-      this.#waiting.push(frame);
-      this.#setPaused(true);
-      return;
+    if (this.#waiting.length === 0 && this.#hasSpace(frame) && this.#tryStart(frame)) return;
+    this.#waiting.push(frame);
+    this.#setPaused(true);
+  }
+
+  /** Starts the connection's next request. Returns false if it has to wait for a time slice, which is then scheduled. */
+  #tryStart(frame: Frame): boolean {
+    const op = frame.op as ClientOpName;
+    const queues = this.#queues;
+    if (queues === null || this.#draining !== null) {
+      this.#start(frame, decodeRequest(op, frame.header), null);
+      return true;
     }
-    if (tenantQueue === null) this.#start(frame);
-    else if (tenantQueue.mayRun) tenantQueue.run(() => this.#start(frame));
-    else {
-      this.#waiting.push(frame);
-      this.#setPaused(true);
-      tenantQueue.wait(this.#runSlice);
+    if (this.#decoded === null && (frame.header.length <= DECODED_EARLY_MAX_BYTES || queues.tenant.mayRun)) {
+      this.#decoded = queues.tenant.run(() => decodeRequest(op, frame.header));
+      this.#queue = queues.queueOf(op, this.#decoded);
     }
+    const request = this.#decoded;
+    const queue = this.#queue ?? queues.tenant.namespaces.common;
+    if (request === null || !queue.mayRun) {
+      queue.wait(this.#runSlice);
+      return false;
+    }
+    this.#decoded = null;
+    queue.run(() => this.#start(frame, request, queue));
+    queue.charge((frame.header.length + frame.body.length) * TLS_MS_PER_BYTE);
+    return true;
   }
 
   #responded(frame: Frame): void {
@@ -317,9 +351,8 @@ class FrameServer implements FrameSession {
     return op === "chunkPut" && this.#tenantQueue !== null ? 0 : body.length;
   }
 
-  #start(frame: Frame): void {
+  #start(frame: Frame, request: RequestOf<ClientOpName>, queue: NamespaceQueue | null): void {
     const op = frame.op as ClientOpName;
-    const request = decodeRequest(op, frame.header);
     if (this.#draining !== null) {
       this.#release(frame);
       this.connection.send(encodeErrorFrame(op, frame.requestId, "shutting_down", "the node is shutting down"));
@@ -353,7 +386,12 @@ class FrameServer implements FrameSession {
       }
       const later = (reply: Reply<ClientOpName> | null, error: unknown): void => {
         count(reply, error);
-        this.#finishLater(frame, costBytes, reply, error);
+        // hello has started without a queue.
+        const payer = queue ?? this.#tenantQueue;
+        if (payer === null) this.#finish(frame, costBytes, reply, error);
+        else payer.run(() => this.#finish(frame, costBytes, reply, error));
+        // Within run(), the whole backlog would be timed as one step, and start without waiting for any slice.
+        if (this.#paused && !this.#closed) this.#startWaiting();
       };
       result.then(
         (reply) => later(reply, null),
@@ -380,11 +418,6 @@ class FrameServer implements FrameSession {
     });
   }
 
-  #finishLater(frame: Frame, costBytes: number, reply: Reply<ClientOpName> | null, error: unknown): void {
-    if (this.#tenantQueue === null) this.#finish(frame, costBytes, reply, error);
-    else this.#tenantQueue.run(() => this.#finish(frame, costBytes, reply, error));
-  }
-
   #finish(frame: Frame, costBytes: number, reply: Reply<ClientOpName> | null, error: unknown): void {
     if (this.#handler.reuseBodies === true) giveBuffer(frame.body);
     this.#release(frame);
@@ -392,7 +425,6 @@ class FrameServer implements FrameSession {
     this.#bodiesBytes -= costBytes;
     if (!this.#closed) {
       this.#send(this.#encodeReply(frame.op as ClientOpName, frame.requestId, reply, error), reply?.onTaken);
-      if (this.#paused) this.#startWaiting();
     } else {
       reply?.onTaken?.();
     }
@@ -403,7 +435,11 @@ class FrameServer implements FrameSession {
   #send(parts: Uint8Array[], onTaken: (() => void) | undefined): void {
     const drained = this.connection.send(parts, onTaken);
     const unsent = this.connection.acceptedBytes - this.connection.writtenBytes;
-    if (unsent > 0) this.#tenantQueue?.transferred(Math.min(unsent, byteLength(parts)));
+    if (unsent > 0) {
+      const bytes = Math.min(unsent, byteLength(parts));
+      this.#tenantQueue?.transferred(bytes);
+      this.#queue?.charge(bytes * TLS_MS_PER_BYTE);
+    }
     if (drained === undefined || this.#congested) return;
     this.#congested = true;
     this.#setPaused(true);
@@ -438,7 +474,7 @@ class FrameServer implements FrameSession {
   }
 
   #startWaiting(): void {
-    // A synchronous handler re-enters through #finish. The outer loop continues for it.
+    // A synchronous handler re-enters when it releases memory. The outer loop continues for it.
     if (this.#starting) return;
     this.#starting = true;
     let next = 0;
@@ -446,13 +482,7 @@ class FrameServer implements FrameSession {
       for (; next < this.#waiting.length && !this.#closed; next++) {
         const frame = this.#waiting[next] as Frame;
         if (this.#draining === null && !this.#hasSpace(frame)) break;
-        const tenantQueue = this.#tenantQueue;
-        if (tenantQueue === null) this.#start(frame);
-        else if (tenantQueue.mayRun || this.#draining !== null) tenantQueue.run(() => this.#start(frame));
-        else {
-          tenantQueue.wait(this.#runSlice);
-          break;
-        }
+        if (!this.#tryStart(frame)) break;
       }
     } catch (error) {
       this.#refuse(error);
@@ -473,7 +503,6 @@ class FrameServer implements FrameSession {
 
   #onClose(reason: string): void {
     this.#closed = true;
-    this.#tenantQueue?.cancel(this.#runSlice);
     this.#tenantQueue?.removeReader(this.#reader);
     this.#tenantQueue?.release(this.#heldBytes, this.#onMemory);
     this.#heldBytes = 0;

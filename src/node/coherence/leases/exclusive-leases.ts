@@ -34,6 +34,11 @@ export interface ExclusiveHolder {
   formerLeasesEnded(): void;
 }
 
+/** The sessions that may have unsent batches, counted once for each namespace. */
+export interface BufferingCount {
+  sessions: number;
+}
+
 export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   readonly #namespace: string;
   readonly #holders = new Map<number, Holder>();
@@ -47,6 +52,9 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   /** Sessions of the previous run with exclusive leases on unknown inodes. Each promise resolves when the session has flushed. */
   readonly #returning = new Map<Holder, Promise<void>>();
   readonly #backoffs = new Map<number, { untilMs: number; recalls: number }>();
+  /** The tenant's sum of holderCount, and this namespace's part of it. */
+  #total: BufferingCount | null = null;
+  #counted = 0;
 
   constructor(namespace: string) {
     this.#namespace = namespace;
@@ -61,7 +69,19 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     return this.#batching.size + this.#returning.size;
   }
 
-  /** Whether the session is one of those. */
+  /** Keeps holderCount added to `total` from now on. null takes it out again. */
+  countIn(total: BufferingCount | null): void {
+    if (this.#total !== null) this.#total.sessions -= this.#counted;
+    this.#total = total;
+    this.#counted = this.holderCount;
+    if (total !== null) total.sessions += this.#counted;
+  }
+
+  #recount(): void {
+    this.countIn(this.#total);
+  }
+
+  /** Whether the session may have unsent batches. */
   mayHaveBatches(holder: Holder): boolean {
     return this.#batching.has(holder) || this.#returning.has(holder);
   }
@@ -93,6 +113,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     const isBackingOff = (this.#backoffs.get(ino)?.untilMs ?? 0) > performance.now();
     if (isBackingOff || !this.grantUnbatched(holder, ino)) return false;
     this.#batching.getOrInsertComputed(holder, () => new Set()).add(ino);
+    this.#recount();
     return true;
   }
 
@@ -124,6 +145,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     if (held.size === 0) this.#held.delete(holder);
     const batching = this.#batching.get(holder);
     if (batching?.delete(ino) === true && batching.size === 0) this.#batching.delete(holder);
+    this.#recount();
   }
 
   /** The holder flushes at once, or when its mount process has restarted. */
@@ -153,8 +175,10 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
       promise.then(() => {
         cancelTimer();
         this.#returning.delete(holder);
+        this.#recount();
       }),
     );
+    this.#recount();
   }
 
   releaseAll(holder: Holder): void {

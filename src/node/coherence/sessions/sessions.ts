@@ -126,7 +126,7 @@ export class Sessions {
       session.endRecalls();
       session.ended = true;
       // The space that is promised on the store is counted across tenants, and outlives this one.
-      this.#tenants.get(tenant)?.endCredits(session.id);
+      this.#tenants.get(tenant)?.endCredits(session);
       this.#sessions.delete(name);
     }
     this.#awaited.get(tenant)?.over();
@@ -172,7 +172,7 @@ export class Sessions {
     service.after(LEASE_MS, () => tenant.space.credits.stopAwaiting());
     for (const session of active) {
       if (!session.buffers) continue;
-      for (const namespace of tenant.namespaces())
+      for (const namespace of tenant.visitedBy(session))
         if (session.namespaces.has(namespace.name)) namespace.leases.exclusive.awaitReturn(session);
     }
   }
@@ -320,7 +320,7 @@ export class Sessions {
   }
 
   #namespacesOf(session: Session): Namespace[] {
-    return this.#tenants.get(session.tenant)?.namespaces() ?? [];
+    return this.#tenants.get(session.tenant)?.visitedBy(session) ?? [];
   }
 
   get #reclaimable(): Session[] {
@@ -395,7 +395,7 @@ export class Sessions {
     for (const other of this.#sessions.values()) if (other.tenant === session.tenant && other.isDormant) leases += other.leaseCount;
     if (leases > DORMANT_LEASES_MAX) for (const namespace of this.#namespacesOf(session)) namespace.leases.releaseAll(session);
     // Before the state is stored, which may fail for lack of space.
-    this.#tenants.get(session.tenant)?.endCredits(session.id);
+    this.#tenants.get(session.tenant)?.endCredits(session);
     session.update({ phase: "dormant", heardAtMs: Math.floor(Date.now() - silentMs) });
     this.#expiresAtMs.set(session, performance.now() + this.#timeoutMs - this.#dormantAfterMs);
     this.#logger.info(this.#logFields(session), "session is silent: its state is kept until another client needs it, or for a day");
@@ -419,7 +419,7 @@ export class Sessions {
     await this.#exclusively(session, async () => {
       tenant.holds.end(session.id, false);
       tenant.mounts.stopAwaiting(session);
-      for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
+      for (const namespace of tenant.visitedBy(session)) namespace.leases.releaseAll(session);
       for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
       this.#reclaimed.add(session);
     });
@@ -457,10 +457,10 @@ export class Sessions {
     const tenant = this.#tenants.get(session.tenant);
     if (tenant === undefined) return;
     tenant.mounts.stopAwaiting(session);
-    for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
+    for (const namespace of tenant.visitedBy(session)) namespace.leases.releaseAll(session);
     // First, because deleting can fail for lack of the space that these hold.
     tenant.holds.end(session.id, lost);
-    tenant.endCredits(session.id);
+    tenant.endCredits(session);
     for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
     tenant.locks.end(session);
   }

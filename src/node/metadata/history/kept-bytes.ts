@@ -46,6 +46,8 @@ CREATE TRIGGER kept_changed AFTER UPDATE ON chunk_refs WHEN ${keptOf("new")} != 
 END;
 `;
 
+export const KEPT_BYTES_QUERY = "SELECT bytes + (SELECT total(kept) FROM chunk_sums) AS bytes FROM kept_rows";
+
 export interface KeptStatements {
   keptBytes: Statement<{ bytes: number }, []>;
   isKeptOnly: Statement<{ one: number }, [Uint8Array]>;
@@ -67,7 +69,7 @@ export function addKeptCounts(db: Database): void {
 
 export function prepareKeptStatements(db: Database): KeptStatements {
   return {
-    keptBytes: db.prepare("SELECT bytes + (SELECT total(kept) FROM chunk_sums) AS bytes FROM kept_rows"),
+    keptBytes: db.prepare(KEPT_BYTES_QUERY),
     isKeptOnly: db.prepare("SELECT 1 AS one FROM chunk_refs WHERE id = ? AND refs <= kept"),
     uncounted: db.prepare("SELECT uncounted FROM kept_rows"),
     lastUncounted: db.prepare(`SELECT rowid AS row, chunks, ${deadBytesOf("history")} AS bytes FROM history

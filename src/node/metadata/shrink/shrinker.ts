@@ -15,7 +15,7 @@ import { PAGE_BYTES } from "../tables/database.ts";
 import { toNodeError } from "../tables/errors.ts";
 
 /** Less is not worth a checkpoint. */
-const UNUSED_MIN_BYTES = MIB;
+export const UNUSED_MIN_BYTES = MIB;
 /** New records often reuse the pages within this time. It also exceeds the delay after a failed commit, whose retry must come first. */
 const DELAY_MS = 1_500;
 /** Limits of a step, which blocks the event loop, and the pause after it. */

@@ -19,6 +19,7 @@ import { rewrittenPath } from "../shrink/rewrite.ts";
 import { isCorruptFile, isCorruption, toNodeError } from "../tables/errors.ts";
 import { newMark } from "../tables/journal-mark.ts";
 import { makeDirectory, makeShard } from "./create-shard.ts";
+import { peekShard } from "./peek.ts";
 import { SqliteShard } from "./shard.ts";
 import type { SharedLog, SpaceHooks } from "./writer.ts";
 
@@ -190,18 +191,13 @@ export class SqliteEngine implements MetadataEngine {
     if (existsSync(rewrittenPath(file))) rmSync(rewrittenPath(file));
     const onCorrupt = (found: string | NodeError): void => this.#options.onCorrupt?.(tenant, namespace, found);
     let corruption: NodeError | null = null;
+    const queues = this.#options.tenantQueue?.(tenant).namespaces;
+    const queue = queues?.add(namespace);
     const open = (): SqliteShard => {
       // It stays closed until a restart: clients that have connected meanwhile could not check a replaced file for lost changes.
       if (corruption !== null) throw corruption;
       try {
-        return new SqliteShard(
-          file,
-          this.#options.tenantQueue?.(tenant),
-          onCorrupt,
-          log,
-          this.#options.disk?.(tenant),
-          this.#options.space,
-        );
+        return new SqliteShard(file, queue, onCorrupt, log, this.#options.disk?.(tenant), this.#options.space);
       } catch (error) {
         if (!isCorruption(error)) throw error;
         // A cluster fetches a new copy.
@@ -212,11 +208,11 @@ export class SqliteEngine implements MetadataEngine {
     };
     const shard = new LazyShard(
       this.#openShards,
-      open,
+      { open, peek: () => (corruption === null ? peekShard(file, log) : null) },
       (opened, recoveredSeq) => {
         if (retiredShard(namespace) === null) this.#options.onFirstOpen?.(tenant, namespace, opened, isNew ? null : recoveredSeq);
       },
-      this.#options.tenantQueue?.(tenant),
+      queues?.opening,
       isNew && log === undefined,
     );
     this.#shards.set(directory, shard);
@@ -273,6 +269,7 @@ export class SqliteEngine implements MetadataEngine {
     const [source, target] = [this.#directory(tenant, from), this.#directory(tenant, to)];
     await this.#shards.get(source)?.end();
     this.#shards.delete(source);
+    this.#options.tenantQueue?.(tenant).namespaces.remove(from);
     try {
       renameSync(source, target);
       syncPath(dirname(target));
@@ -311,7 +308,10 @@ export class SqliteEngine implements MetadataEngine {
   /** Deletes this node's copy of a namespace. */
   async forget(tenant: string, namespace: string): Promise<void> {
     const directory = this.#directory(tenant, namespace);
-    await this.#inOrder(directory, () => this.#remove(directory));
+    await this.#inOrder(directory, () => {
+      this.#options.tenantQueue?.(tenant).namespaces.remove(namespace);
+      return this.#remove(directory);
+    });
   }
 
   async #remove(directory: string): Promise<void> {

@@ -17,6 +17,7 @@ import type { Database } from "bun:sqlite";
 import { dirname } from "node:path";
 import { syncPath } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import type { WorkQueue } from "#common/transport/rpc-server/time-slices.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { CommitPace } from "../checkpoint/commit-pace.ts";
 import { CommitTimer } from "../checkpoint/commit-timer.ts";
@@ -47,20 +48,14 @@ const HELD_POLL_MS = 1;
 /** Idle time before a checkpoint. */
 const CHECKPOINT_IDLE_MS = 200;
 
-/** Schedules work and accounts for its time. TenantQueue implements it. */
-interface Scheduler {
-  readonly mayRun: boolean;
-  ready(): Promise<void>;
-  run<T>(work: () => T): T;
-  /** `work` returns true if more remains. */
-  wait(work: () => boolean): void;
-}
-const IMMEDIATE: Scheduler = { mayRun: true, ready: () => Promise.resolve(), run: (work) => work(), wait: (work) => void work() };
+const IMMEDIATE: WorkQueue = { mayRun: true, ready: () => Promise.resolve(), run: (work) => work(), wait: (work) => void work() };
 
 /** A log that several nodes write. The shard has the same mark on all of them. */
 export interface SharedLog extends DeltaLog {
   /** MARK_BYTES. */
   readonly mark: Uint8Array;
+  /** The newest delta that this node knows of. */
+  readonly lastSeq: number;
 }
 
 /** Only a running node has these. Without them a shard does not shrink, so a command that inspects or copies it leaves it as it is. */
@@ -89,7 +84,7 @@ export class ShardWriter {
   readonly #wal: ShardWal;
   readonly #pace = new CommitPace();
   readonly #timer: CommitTimer;
-  readonly #scheduler: Scheduler;
+  readonly #scheduler: WorkQueue;
 
   /** A commit waits for the last delta's records. */
   #isCommitDeferred = false;
@@ -111,10 +106,10 @@ export class ShardWriter {
   #holds = 0;
 
   /**
-   * `scheduler` is the tenant's, and is also charged for deferred work. A null `log` selects a local journal.
+   * `scheduler` is the namespace's, and is also charged for deferred work. A null `log` selects a local journal.
    * @throws NodeError
    */
-  constructor(path: string, scheduler: Scheduler = IMMEDIATE, log: SharedLog | null = null, space?: SpaceHooks) {
+  constructor(path: string, scheduler: WorkQueue = IMMEDIATE, log: SharedLog | null = null, space?: SpaceHooks) {
     this.#isFollowing = log !== null;
     this.#scheduler = scheduler;
     this.#timer = new CommitTimer({
@@ -218,7 +213,7 @@ export class ShardWriter {
     });
   }
 
-  /** Runs `step`, which commits, in one of the tenant's time slices. Resolves after the sync, and any checkpoint that follows it. */
+  /** Runs `step`, which commits, in one of the namespace's time slices. Resolves after the sync, and any checkpoint that follows it. */
   async #inBackground(step: () => void): Promise<void> {
     const blocker = (): Promise<void> | null => this.#commitBlocker() ?? (this.#scheduler.mayRun ? null : this.#scheduler.ready());
     for (let wait = blocker(); wait !== null; wait = blocker()) await wait;

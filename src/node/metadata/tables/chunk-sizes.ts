@@ -35,7 +35,7 @@ const addToSums = (row: string, charged: string, counted: string): string => `WH
     ON CONFLICT(part) DO UPDATE SET charged = charged + excluded.charged, counted = counted + excluded.counted, changes = changes + 1;
 END`;
 /** In `meta`: every referenced chunk with a lower id has a size. It is absent when all have one. */
-const UNSIZED_FROM = "'unsizedFrom'";
+export const UNSIZED_FROM = "'unsizedFrom'";
 const NOTE_UNSIZED = `INSERT INTO meta(name, value) VALUES(${UNSIZED_FROM}, new.id)
     ON CONFLICT(name) DO UPDATE SET value = min(value, excluded.value)`;
 
@@ -56,6 +56,8 @@ CREATE TRIGGER unsized_revived AFTER UPDATE OF refs ON chunk_refs
   ${NOTE_UNSIZED};
 END;
 `;
+
+export const CHUNK_SUMS_QUERY = "SELECT total(charged) AS chargedBytes, total(counted) AS countedBytes FROM chunk_sums";
 
 type Blob = Uint8Array;
 
@@ -86,7 +88,7 @@ function prepare(db: Database): SizeStatements {
     addRef: db.prepare(`INSERT INTO chunk_refs(id, refs, since, bytes, counted) VALUES(?, 1, 0, ?, ?) ON CONFLICT(id)
       DO UPDATE SET refs = refs + 1, since = 0, bytes = ifnull(excluded.bytes, bytes), counted = max(counted, excluded.counted)`),
     correct: db.prepare("UPDATE chunk_refs SET bytes = iif(bytes > 0 AND ?2 > 0, bytes, ?2), counted = ?3 WHERE id = ?1"),
-    sums: db.prepare("SELECT total(charged) AS chargedBytes, total(counted) AS countedBytes FROM chunk_sums"),
+    sums: db.prepare(CHUNK_SUMS_QUERY),
     unsizedFrom: db.prepare(`SELECT value AS id FROM meta WHERE name = ${UNSIZED_FROM}`),
     setUnsizedFrom: db.prepare(`UPDATE meta SET value = ? WHERE name = ${UNSIZED_FROM}`),
     clearUnsizedFrom: db.prepare(`DELETE FROM meta WHERE name = ${UNSIZED_FROM}`),

@@ -49,6 +49,8 @@ export function recordBytes(key: Uint8Array, valueBytes: number, listBytes: numb
 /** The same in SQL. length() of a blob does not read it. */
 const RECORD_BYTES = "max(length(value), length(key) + ifnull(length(chunks), 0))";
 
+export const META_QUERY = "SELECT value FROM meta WHERE name = ?";
+
 export interface RecordRow {
   version: number;
   link: number;
@@ -260,7 +262,7 @@ export function prepareStatements(db: Database): Statements {
     pruneApplied: db.prepare("DELETE FROM applied WHERE s = ? AND id < ?"),
     removeApplied: db.prepare("DELETE FROM applied WHERE s = ?"),
     setMeta: db.prepare("INSERT OR REPLACE INTO meta(name, value) VALUES(?, ?)"),
-    getMeta: db.prepare("SELECT value FROM meta WHERE name = ?"),
+    getMeta: db.prepare(META_QUERY),
   };
 }
 

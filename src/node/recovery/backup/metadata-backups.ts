@@ -280,14 +280,14 @@ export class MetadataBackups {
     };
     const planned = [];
     for (const { name, untilSec, shard } of shards) {
-      const state = await unlessCorrupt(() => shard.state());
+      const state = await unlessCorrupt(() => shard.summary());
       if (state === null) {
         keepEarlier(name, untilSec);
         continue;
       }
       const version = `${state.id.toHex()} ${state.seq}`;
       const earlier = copies.get(version);
-      const hasShrunk = earlier !== undefined && (await shard.fileBytes()) < earlier.bytes * SHRUNK_PART;
+      const hasShrunk = earlier !== undefined && state.fileBytes < earlier.bytes * SHRUNK_PART;
       const { copy = crypto.randomUUID(), bytes = null } = (hasShrunk ? undefined : earlier) ?? {};
       planned.push({ name, untilSec, version, copy, bytes, shard });
     }

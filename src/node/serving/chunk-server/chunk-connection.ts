@@ -18,6 +18,7 @@ import { DONE, then } from "#node/replies.ts";
 import type { AdmissionControl } from "../admission.ts";
 import { chunkReply } from "../chunk-reply.ts";
 import { ConnectionFabric, type Fabrics } from "../fabric/connection-fabric.ts";
+import { requestQueues } from "../request-queues.ts";
 import type { ChunkClient } from "./chunk-authority.ts";
 import type { ChunkServer } from "./chunk-server.ts";
 
@@ -120,7 +121,7 @@ export class ChunkConnection implements FrameHandler {
     admission.greeted(client.tenant, this.#frames?.connection.remoteAddress ?? "");
     this.#hasGreeted = true;
     this.#session = sessionId.slice();
-    this.#frames?.greeted(scheduler.tenantQueue(client.tenant));
+    this.#frames?.greeted(requestQueues(scheduler.tenantQueue(client.tenant), this, client.grant?.scope));
     return { response };
   }
 

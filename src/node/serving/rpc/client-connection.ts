@@ -21,6 +21,7 @@ import type { PeerRole } from "#node/access/authorization.ts";
 import { ScopeError } from "#node/access/grant-access.ts";
 import { isDenied, serveInScope } from "#node/access/scope-rules.ts";
 import { ChunkConnection } from "../chunk-server/chunk-connection.ts";
+import { addressIn } from "../request-queues.ts";
 import { ConnectionState } from "./connection-state.ts";
 import { adminHandlers } from "./handlers/admin.ts";
 import { chunkHandlers } from "./handlers/chunks.ts";
@@ -124,10 +125,17 @@ export class ClientConnection implements FrameHandler {
 
   #serve<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
     const access = this.#state.greeted?.access ?? null;
-    if (access === null) return this.#table[op](request, body, requestId);
-    const serve = (narrowed: RequestOf<O>): MaybePromise<Reply<O>> => this.#table[op](narrowed, body, requestId);
+    if (access === null) return this.#dispatch(op, request, body, requestId);
+    const serve = (narrowed: RequestOf<O>): MaybePromise<Reply<O>> => this.#dispatch(op, narrowed, body, requestId);
     const { sessions } = this.#state.services;
     return serveInScope(op, request, { access, sessions, serve });
+  }
+
+  #dispatch<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
+    const { greeted } = this.#state;
+    const ns = addressIn(request);
+    if (ns !== null && greeted?.session) greeted.tenant.visit(greeted.session, ns);
+    return this.#table[op](request, body, requestId);
   }
 
   /** Closes the connection if its grant has expired. */

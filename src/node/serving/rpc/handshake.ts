@@ -8,6 +8,7 @@ import { GrantAccess } from "#node/access/grant-access.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
+import { requestQueues } from "../request-queues.ts";
 import type { ConnectionState } from "./connection-state.ts";
 import { requireKeySupport } from "./namespace-epochs.ts";
 import type { NodeServices } from "./node-services.ts";
@@ -36,7 +37,7 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
   if (session !== null && grant !== null) session.grant = grant;
   if (session !== null) session.about.version = request.clientVersion;
   if (role === "meta") session?.greeted(request.offer?.features ?? [], resumed);
-  frames.greeted(tenantQueue);
+  frames.greeted(requestQueues(tenantQueue, session ?? connection, grant?.scope));
   const inScope = (): Promise<StoreState> =>
     storeState(services, tenant, { ...request, namespaces: request.namespaces.filter((ns) => access?.mayRead(ns) ?? true) });
   return {

@@ -114,7 +114,7 @@ async function changeLimits(
 async function tenantLimit(connection: ConnectionState, change: RequestOf<"tenantLimit">): Promise<Reply<"tenantLimit">> {
   const { services, tenant } = connection;
   await changeLimits(connection, change);
-  const used = { ...(await tenant.usage()), namespaces: tenant.names().length };
+  const used = { ...(await tenant.usage()), namespaces: tenant.namespaceCount };
   const { bytes = null, inodes = null, namespaces = null } = services.limits.of(tenant.name);
   return { response: { limits: { bytes, inodes, namespaces }, used } };
 }

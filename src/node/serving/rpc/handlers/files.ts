@@ -18,8 +18,10 @@ export function fileHandlers(connection: ConnectionState): Pick<HandlerTable, Fi
     },
     fileDeclare: ({ files }) => {
       const open = new Map(files.map(({ ns, inos }) => [ns, inos]));
-      for (const { name, leases } of connection.tenant.namespaces()) leases.openers.declare(connection.session, open.get(name) ?? []);
-      connection.tenant.mounts.declared(connection.session);
+      const { tenant, session } = connection;
+      for (const ns of open.keys()) tenant.visit(session, ns);
+      for (const { name, leases } of tenant.visitedBy(session)) leases.openers.declare(session, open.get(name) ?? []);
+      tenant.mounts.declared(session);
       return DONE;
     },
 

@@ -85,7 +85,7 @@ function claim(connection: ConnectionState, { kind, files }: RequestOf<"rangeCla
     if (leases !== undefined) services.sessions.uses(session, ns, true);
     return { leases, ino, ranges, isKept: !isDoubted || leases?.hasKept(session, ino, ranges) === true };
   });
-  if (kind === "declare") for (const { leases } of tenant.namespaces()) leases.ranges.releaseAll(session);
+  if (kind === "declare") for (const { leases } of tenant.visitedBy(session)) leases.ranges.releaseAll(session);
   const lost = claims.flatMap(({ leases, ino, ranges, isKept }, index) =>
     isKept && leases?.ranges.claim(session, ino, ranges) === true ? [] : [index],
   );

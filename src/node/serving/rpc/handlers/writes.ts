@@ -39,12 +39,13 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
     },
     namespaceCredit: async ({ ns, bytes, needed }) => {
       const { tenant, session } = connection;
+      const namespace = tenant.namespace(ns);
       // After a restart, mounts declare their credits in namespaces ahead of the tenant's.
       await tenant.space.credits.before(session.id);
-      return { response: await tenant.quotas.credit(tenant.namespace(ns), session, bytes, needed) };
+      return { response: await tenant.quotas.credit(namespace, session, bytes, needed) };
     },
     spareBorrow: async (request) => ({ response: await services.spare.borrow(connection.tenant, connection.session, request) }),
-    spareRecall: ({ overQuota }) => ({ response: { isPending: services.spare.recall(connection.tenant, connection.session, overQuota) } }),
+    spareRecall: (request) => ({ response: { isPending: services.spare.recall(connection.tenant, connection.session, request) } }),
     commit: async ({ ns, delta, receipts }) => {
       const session = connection.session;
       const tenant = connection.tenant;
@@ -54,7 +55,7 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       const namespace = tenant.namespace(ns);
       const commit = async (): Promise<CommitResult> => {
         services.sessions.uses(session, ns, delta.wantsExclusive || session.hasDeclaredRanges);
-        if (receipts === undefined) return await awaitingSpareSpace(connection, delta, () => tenant.commit(namespace, by, delta));
+        if (receipts === undefined) return await awaitingSpareSpace(connection, ns, delta, () => tenant.commit(namespace, by, delta));
         return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };
       try {
@@ -92,14 +93,19 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
 }
 
 /** A change of names has no credit, so it waits here, as a write waits in its mount. A batch must not wait, because recalls wait for it. */
-async function awaitingSpareSpace(connection: ConnectionState, delta: Delta, commit: () => Promise<CommitResult>): Promise<CommitResult> {
+async function awaitingSpareSpace(
+  connection: ConnectionState,
+  ns: string,
+  delta: Delta,
+  commit: () => Promise<CommitResult>,
+): Promise<CommitResult> {
   const { services, tenant, session } = connection;
   for (const endMs = performance.now() + RECALL_TIMEOUT_MS; ; await Bun.sleep(RECALL_POLL_MS)) {
     try {
       return await commit();
     } catch (error) {
       const mayWait = error instanceof NodeError && error.code === "over_quota" && !delta.isBuffered && delta.isRelocation !== true;
-      if (!mayWait || performance.now() >= endMs || !services.spare.recall(tenant, session, true)) throw error;
+      if (!mayWait || performance.now() >= endMs || !services.spare.recall(tenant, session, { ns, overQuota: true })) throw error;
     }
   }
 }

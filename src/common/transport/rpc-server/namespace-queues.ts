@@ -1,0 +1,195 @@
+/**
+ * Shares one tenant's time slices (fair-scheduler.ts) among its namespaces, by fair queueing. Each namespace has one queue, however many
+ * connections use it, and may run while its used time is behind a common clock. When only queues that are ahead have work, the clock moves
+ * one slice past the one that has used least. So no time is reserved for an idle namespace.
+ */
+import {
+  ALONE_AFTER_MS,
+  DEBT_MAX_MS,
+  HOLD_MS,
+  runWaiting,
+  SAVED_MAX_MS,
+  SLICE_MS,
+  type SlicedWork,
+  type WorkQueue,
+  whenReady,
+} from "./time-slices.ts";
+
+export class NamespaceQueues {
+  /** For work of no known namespace, such as heartbeats. It gets a share while it waits, but no namespace is held back for it. */
+  readonly common = new NamespaceQueue(this);
+  /** Opens the databases, so that a job which visits every namespace gets one share and not thousands. */
+  readonly opening = new NamespaceQueue(this);
+  readonly #tenant: WorkQueue;
+  readonly #named = new Map<string, NamespaceQueue>();
+  readonly #waiting = new Set<NamespaceQueue>();
+  #clockMs = SLICE_MS;
+  #isRunning = false;
+  /** When the last work of any queue ended. */
+  #endedMs = 0;
+  /** The queue other than `common` that ran last and when, and when a different one last ran. */
+  #last: NamespaceQueue | null = null;
+  #lastMs = Number.NEGATIVE_INFINITY;
+  #otherMs = Number.NEGATIVE_INFINITY;
+  /** The queue that last ran and had credit to spare, and when. */
+  #light: NamespaceQueue | null = null;
+  #lightMs = Number.NEGATIVE_INFINITY;
+  /** After a long step, the light namespaces together may keep the thread for the share of one heavy namespace. */
+  #holdUntilMs = 0;
+  #holdTimer: ReturnType<typeof setTimeout> | null = null;
+
+  constructor(tenant: WorkQueue) {
+    this.#tenant = tenant;
+  }
+
+  /** Returns the queue of a namespace that exists. A name from a client must go through `find`. */
+  add(namespace: string): NamespaceQueue {
+    return this.#named.getOrInsertComputed(namespace, () => new NamespaceQueue(this));
+  }
+
+  find(namespace: string): NamespaceQueue | undefined {
+    return this.#named.get(namespace);
+  }
+
+  /** Call when the namespace is deleted. Its waiting work still runs. */
+  remove(namespace: string): void {
+    this.#named.delete(namespace);
+  }
+
+  /** For NamespaceQueue. */
+  mayRun(queue: NamespaceQueue): boolean {
+    return this.#tenant.mayRun && (queue.usedMs < this.#clockMs || this.#isAlone(queue, performance.now()));
+  }
+
+  #isAlone(queue: NamespaceQueue, nowMs: number): boolean {
+    if (this.#waiting.size > Number(this.#waiting.has(queue))) return false;
+    return nowMs - (this.#last === queue ? this.#otherMs : this.#lastMs) > ALONE_AFTER_MS;
+  }
+
+  /** For NamespaceQueue. */
+  run<T>(queue: NamespaceQueue, work: () => T): T {
+    // Nested work is already being timed.
+    if (this.#isRunning) return work();
+    const beginMs = performance.now();
+    // Time that nobody has used repays all debts, unless the queues were waiting for their tenant.
+    if (this.#waiting.size === 0 || this.#holdTimer !== null) this.#clockMs += Math.max(0, beginMs - this.#endedMs);
+    if (this.#isAlone(queue, beginMs)) this.#advancePast(queue);
+    this.#isRunning = true;
+    try {
+      return this.#tenant.run(work);
+    } finally {
+      this.#isRunning = false;
+      this.#endedMs = performance.now();
+      this.#recordRun(queue, this.#endedMs - beginMs);
+    }
+  }
+
+  #recordRun(queue: NamespaceQueue, ms: number): void {
+    this.charge(queue, ms);
+    // No other namespace could be heard meanwhile, so that is not counted as its idle time.
+    this.#otherMs += ms;
+    this.#lastMs += ms;
+    this.#lightMs += ms;
+    if (queue === this.common) return;
+    if (this.#last !== queue) this.#otherMs = this.#lastMs;
+    this.#last = queue;
+    this.#lastMs = this.#endedMs;
+    if (queue.usedMs < this.#clockMs - 2 * SLICE_MS) {
+      this.#light = queue;
+      this.#lightMs = this.#endedMs;
+    } else if (ms >= HOLD_MS && this.#isHeavy(queue)) {
+      const others = this.#waiting.values().filter((other) => other !== queue && this.#isHeavy(other));
+      const shareMs = Math.min(ms, DEBT_MAX_MS) / (1 + others.toArray().length);
+      this.#holdUntilMs = Math.max(this.#holdUntilMs, this.#endedMs + shareMs);
+    }
+  }
+
+  /** Whether the queue has overrun its slice by at least one hold. */
+  #isHeavy(queue: NamespaceQueue): boolean {
+    return queue.usedMs - this.#clockMs >= HOLD_MS;
+  }
+
+  /** For NamespaceQueue. */
+  charge(queue: NamespaceQueue, ms: number): void {
+    queue.usedMs = Math.min(Math.max(queue.usedMs, this.#clockMs - SAVED_MAX_MS) + ms, this.#clockMs + DEBT_MAX_MS);
+  }
+
+  /** For NamespaceQueue: schedules its next time slice. */
+  throttle(queue: NamespaceQueue): void {
+    this.#waiting.add(queue);
+    this.#tenant.wait(this.#runSlice);
+  }
+
+  #advancePast(queue: NamespaceQueue): void {
+    this.#clockMs = Math.max(this.#clockMs, queue.usedMs + SLICE_MS);
+  }
+
+  /** Runs in a time slice of the tenant. The clock moves only once, so the sockets are read between two long steps. */
+  readonly #runSlice = (): boolean => {
+    const queues = [...this.#waiting].sort((a, b) => a.usedMs - b.usedMs);
+    const [first] = queues;
+    if (first === undefined || this.#holdBack(first)) return false;
+    this.#advancePast(first);
+    for (const queue of queues) {
+      if (!queue.mayRun) break;
+      this.#waiting.delete(queue);
+      const { usedMs } = queue;
+      if (queue.runSlice()) this.#waiting.add(queue);
+      // Callers of ready() continue only after this function, and the next queue would use up the slice before them.
+      if (queue.usedMs === usedMs) break;
+    }
+    return this.#waiting.size > 0;
+  };
+
+  /** Postpones a heavy queue's slice while a light namespace is active, whose next request may be on its way. Returns whether it did. */
+  #holdBack(queue: NamespaceQueue): boolean {
+    const nowMs = performance.now();
+    const isLightActive = this.#light !== queue && nowMs - this.#lightMs < ALONE_AFTER_MS;
+    if (!isLightActive || !this.#isHeavy(queue) || queue === this.common || nowMs >= this.#holdUntilMs) return false;
+    this.#holdTimer ??= setTimeout(() => {
+      this.#holdTimer = null;
+      this.#tenant.wait(this.#runSlice);
+    }, HOLD_MS);
+    return true;
+  }
+}
+
+export class NamespaceQueue implements WorkQueue {
+  /** For NamespaceQueues: its position on their clock. */
+  usedMs = 0;
+  readonly #queues: NamespaceQueues;
+  /** Connections and shards with pending work, in order. */
+  readonly #waiting = new Set<SlicedWork>();
+
+  constructor(queues: NamespaceQueues) {
+    this.#queues = queues;
+  }
+
+  get mayRun(): boolean {
+    return this.#queues.mayRun(this);
+  }
+
+  run<T>(work: () => T): T {
+    return this.#queues.run(this, work);
+  }
+
+  /** Charges time that was spent outside run(), and that the tenant has already paid for. */
+  charge(ms: number): void {
+    this.#queues.charge(this, ms);
+  }
+
+  ready(): Promise<void> {
+    return whenReady(this);
+  }
+
+  wait(work: SlicedWork): void {
+    this.#waiting.add(work);
+    this.#queues.throttle(this);
+  }
+
+  /** For NamespaceQueues. Returns whether work is left. */
+  runSlice(): boolean {
+    runWaiting(this, this.#waiting);
+    return this.#waiting.size > 0;
+  }
+}

@@ -1,0 +1,68 @@
+/**
+ * Reads the summary of a closed shard for reports and backups, which visit every namespace. That takes a fraction of the time of opening
+ * it, writes nothing, and displaces no open shard.
+ */
+import { constants, Database } from "bun:sqlite";
+import { existsSync } from "node:fs";
+import { pathToFileURL } from "node:url";
+import { DatabaseFile } from "../checkpoint/database-file.ts";
+import { hasWal } from "../checkpoint/wal.ts";
+import type { ShardSummary } from "../engine.ts";
+import { KEPT_BYTES_QUERY } from "../history/kept-bytes.ts";
+import { hasHistoryTables, readSnapshots } from "../history/tables.ts";
+import { Journal, journalPaths } from "../journal/journal.ts";
+import { UNUSED_MIN_BYTES } from "../shrink/shrinker.ts";
+import { CHUNK_SUMS_QUERY, UNSIZED_FROM } from "../tables/chunk-sizes.ts";
+import { META_QUERY, type Statements } from "../tables/database.ts";
+import { journalFraming } from "../tables/journal-key.ts";
+import { MARK_NAME, newMark } from "../tables/journal-mark.ts";
+import { ShardLock } from "./shard-lock.ts";
+import type { SharedLog } from "./writer.ts";
+
+/** These find background work, which only an open shard resumes. */
+const WORK_QUERY = `SELECT 1 FROM drops UNION ALL SELECT 1 FROM chunk_refs WHERE refs = 0 UNION ALL SELECT 1 FROM meta WHERE name = ${UNSIZED_FROM}`;
+const HISTORY_WORK_QUERY = "SELECT 1 FROM purges UNION ALL SELECT 1 FROM kept_rows WHERE uncounted > 0";
+
+/** null: the shard has to be opened, because its database lacks deltas, has work left, is of an earlier release, or cannot be read. */
+export function peekShard(path: string, log?: SharedLog): ShardSummary | null {
+  try {
+    if (hasWal(path)) return null;
+    using held = new DisposableStack();
+    // An immutable connection creates no WAL, and takes no lock of its own.
+    const db = held.use(
+      new Database(`${pathToFileURL(path).href}?immutable=1`, constants.SQLITE_OPEN_URI | constants.SQLITE_OPEN_READONLY),
+    );
+    const { fd } = held.adopt(new ShardLock(path), (lock) => lock.release());
+    using getMeta: Statements["getMeta"] = db.prepare(META_QUERY);
+    const summary = summaryOf(db, new DatabaseFile(db, path, fd), (name) => getMeta.get(name)?.value ?? 0);
+    if (summary === null) return null;
+    const { id, seq } = summary;
+    if (log !== undefined) return Buffer.compare(id, log.mark) === 0 && log.lastSeq === seq ? summary : null;
+    if (!journalPaths(`${path}-journal`).some((file) => existsSync(file))) return summary;
+    const journal = held.adopt(new Journal(`${path}-journal`, id, journalFraming({ getMeta })), (opened) => opened.close());
+    return journal.entriesAfter(seq).length === 0 ? summary : null;
+  } catch {
+    // Opening the shard adds the missing tables, or reports the failure.
+    return null;
+  }
+}
+
+function summaryOf(db: Database, file: DatabaseFile, meta: (name: string) => number): ShardSummary | null {
+  const hasHistory = hasHistoryTables(db);
+  if (meta(MARK_NAME) === 0 || file.unusedBytes >= UNUSED_MIN_BYTES) return null;
+  if (firstRow(db, WORK_QUERY) !== null || (hasHistory && firstRow(db, HISTORY_WORK_QUERY) !== null)) return null;
+  const snapshots = hasHistory ? readSnapshots(db) : [];
+  const totals = {
+    usage: { inodes: meta("inodes"), bytes: Math.max(0, meta("bytes")) },
+    sums: { chargedBytes: 0, countedBytes: 0, ...firstRow(db, CHUNK_SUMS_QUERY), isSized: true },
+    keptBytes: hasHistory ? (firstRow(db, KEPT_BYTES_QUERY)?.bytes ?? 0) : 0,
+    snapshots: snapshots.length,
+    isHeld: snapshots.some(({ holds }) => holds.length > 0),
+  };
+  return { id: newMark(meta(MARK_NAME)), seq: meta("lastSeq"), fileBytes: file.bytes, totals };
+}
+
+function firstRow(db: Database, query: string): Record<string, number> | null {
+  using statement = db.prepare<Record<string, number>, []>(query);
+  return statement.get();
+}
