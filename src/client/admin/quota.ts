@@ -1,10 +1,14 @@
 /** Fetches the usage and limits of a tenant and its namespaces from the node. */
 import type { Quota } from "#client/control/mount-view.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { excludesSnapshots } from "./namespace-limits.ts";
+
+/** Requests in flight, so that thousands of namespaces do not take a round trip each. */
+const ASKED_AT_ONCE = 64;
 
 /** @throws TransportError, NodeError */
 export async function fetchQuota(node: Pick<NodeClient, "call" | "terms">, tenant: string): Promise<Quota> {
@@ -17,31 +21,28 @@ export async function fetchQuota(node: Pick<NodeClient, "call" | "terms">, tenan
   return perNamespace.length === 0 ? quota : { ...quota, perNamespace };
 }
 
-function snapshotsOf(kept: ResponseOf<"snapshotUsage"> | null, ns: string): Quota["snapshots"] {
-  if (kept === null) return undefined;
-  return { bytes: kept.bytes === null ? null : (kept.namespaces.find((one) => one.ns === ns)?.bytes ?? 0) };
-}
-
 async function namespaceQuotas(
   node: Pick<NodeClient, "call" | "terms">,
   kept: ResponseOf<"snapshotUsage"> | null,
 ): Promise<NonNullable<Quota["perNamespace"]>> {
   if (node.terms?.features.includes("namespace-quota") !== true) return [];
   const { names, renamed } = (await node.call("namespaceList", {})).response;
-  const quotas: NonNullable<Quota["perNamespace"]> = [];
-  for (const ns of names) {
+  const keptBytes = new Map(kept?.namespaces.map(({ ns, bytes }) => [ns, bytes]));
+  const quotas = new Map<string, NonNullable<Quota["perNamespace"]>[number]>();
+  await forEachConcurrently(names, ASKED_AT_ONCE, async (ns) => {
     const reply = await node.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined }).catch((error: unknown) => {
       // A corrupt namespace has no figures, and must not hide those of the others.
       if (error instanceof NodeError && error.code === "damaged") return null;
       throw error;
     });
-    if (reply === null) continue;
+    if (reply === null) return;
     const { limits, used } = reply.response;
-    if (limits.bytes === null && limits.inodes === null) continue;
+    if (limits.bytes === null && limits.inodes === null) return;
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
     const inodes = { used: used.inodes, limit: limits.inodes };
-    const quota = { namespace: calledNow(renamed, ns), bytes, inodes, snapshots: snapshotsOf(kept, ns) };
-    quotas.push(excludesSnapshots(node, ns, reply.response) ? { ...quota, excludesSnapshots: true } : quota);
-  }
-  return quotas;
+    const snapshots = kept === null ? undefined : { bytes: kept.bytes === null ? null : (keptBytes.get(ns) ?? 0) };
+    const quota = { namespace: calledNow(renamed, ns), bytes, inodes, snapshots };
+    quotas.set(ns, excludesSnapshots(node, ns, reply.response) ? { ...quota, excludesSnapshots: true } : quota);
+  });
+  return names.flatMap((ns) => quotas.get(ns) ?? []);
 }
