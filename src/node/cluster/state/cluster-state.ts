@@ -9,11 +9,15 @@ import { LOGS } from "../layout/key-layout.ts";
 /** Delay before the watch is restarted. */
 const RETRY_MS = 100;
 
+const kindOf = (key: string): string => key.slice(0, key.indexOf("/") + 1);
+
 export class ClusterState {
   readonly #etcd: Pick<EtcdClient, "list" | "watch">;
   readonly #prefix: string;
   readonly #onChange: (event: KeyEvent, before: string | null) => void;
   readonly #values = new Map<string, { text: string; modRevision: number; lease: bigint }>();
+  /** The texts by the first part of their keys. Each namespace has several keys, which a search for the nodes must not pass. */
+  readonly #textsByKind = new Map<string, Map<string, string>>();
   #revision = 0;
   #cancel = (): void => undefined;
   #stopped = false;
@@ -60,9 +64,10 @@ export class ClusterState {
     return this.#values.get(key)?.lease ?? 0n;
   }
 
-  /** The keys under `prefix`, with that prefix removed. */
+  /** The keys under `prefix`, with that prefix removed. The prefix includes at least one slash. */
   *below(prefix: string): Generator<[name: string, text: string]> {
-    for (const [key, { text }] of this.#values) if (key.startsWith(prefix)) yield [key.slice(prefix.length), text];
+    for (const [key, text] of this.#textsByKind.get(kindOf(prefix)) ?? [])
+      if (key.startsWith(prefix)) yield [key.slice(prefix.length), text];
   }
 
   async #load(): Promise<void> {
@@ -82,8 +87,15 @@ export class ClusterState {
   #apply(event: KeyEvent): void {
     const key = event.key.slice(this.#prefix.length);
     const before = this.text(key);
-    if (event.deleted) this.#values.delete(key);
-    else this.#values.set(key, { text: Buffer.from(event.value).toString(), modRevision: event.modRevision, lease: event.lease });
+    const texts = this.#textsByKind.getOrInsertComputed(kindOf(key), () => new Map());
+    if (event.deleted) {
+      this.#values.delete(key);
+      texts.delete(key);
+    } else {
+      const text = Buffer.from(event.value).toString();
+      this.#values.set(key, { text, modRevision: event.modRevision, lease: event.lease });
+      texts.set(key, text);
+    }
     this.#onChange({ ...event, key }, before);
   }
 
