@@ -16,10 +16,10 @@ interface StoredSnapshot {
   readonly address: string;
 }
 
-/** A node of an earlier release has none. @throws TransportError, NodeError */
-export async function listSnapshots(node: Pick<NodeClient, "call" | "terms">, ns: string): Promise<readonly SnapshotInfo[]> {
+/** A node of an earlier release has none. With `only`, the result may omit the snapshots of other names. @throws TransportError, NodeError */
+export async function listSnapshots(node: Pick<NodeClient, "call" | "terms">, ns: string, only?: string): Promise<readonly SnapshotInfo[]> {
   if (node.terms?.features.includes("snapshots") === false) return [];
-  return (await node.call("snapshotList", { ns })).response.snapshots;
+  return (await node.call("snapshotList", only === undefined ? { ns } : { ns, only })).response.snapshots;
 }
 
 /** `ns`: the namespace's original name. @throws CommandError if it has no such snapshot; TransportError, NodeError */

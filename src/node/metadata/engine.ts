@@ -230,6 +230,9 @@ export interface ScrubStep {
   readonly next: ScrubPosition | null;
 }
 
+/** The entries of a directory after a hash (16 bytes, or empty for all), or those with these ascending hashes. */
+export type EntrySelection = Uint8Array | readonly Uint8Array[];
+
 /** Bundles are returned with `leased: false`; the node grants the leases. */
 export interface ShardReader {
   /** Stops reading and returns null if the records exceed `maxBytes` in total. */
@@ -238,8 +241,8 @@ export interface ShardReader {
   range(from: Uint8Array, to: Uint8Array | null, limit: number, maxBytes: number): MaybePromise<RangeResponse>;
   inode(ino: number, region0MaxBytes: number): MaybePromise<InodeBundle>;
   lookup(key: Uint8Array, region0MaxBytes: number): MaybePromise<{ dentry: StoredRecord | null; inode: InodeBundle | null }>;
-  /** Entries with hash > after (16 bytes or empty), in hash order; `region0MaxBytes` null: without inodes. */
-  list(dir: number, after: Uint8Array, limit: number, maxBytes: number, region0MaxBytes: number | null): MaybePromise<Listing>;
+  /** Entries in hash order; `region0MaxBytes` null: without inodes. */
+  list(dir: number, which: EntrySelection, limit: number, maxBytes: number, region0MaxBytes: number | null): MaybePromise<Listing>;
 }
 
 export interface Shard extends ShardReader {

@@ -331,8 +331,8 @@ export class LazyShard implements EngineShard {
   lookup(key: Uint8Array, region0MaxBytes: number): ReturnType<Shard["lookup"]> {
     return this.#use((shard) => shard.lookup(key, region0MaxBytes));
   }
-  list(dir: number, after: Uint8Array, limit: number, maxBytes: number, region0MaxBytes: number | null): ReturnType<Shard["list"]> {
-    return this.#use((shard) => shard.list(dir, after, limit, maxBytes, region0MaxBytes));
+  list(...request: Parameters<Shard["list"]>): ReturnType<Shard["list"]> {
+    return this.#use((shard) => shard.list(...request));
   }
   snapshots(): ReturnType<Shard["snapshots"]> {
     return this.#use((shard) => shard.snapshots());

@@ -174,8 +174,8 @@ export class VolumeSet {
 
   /** The snapshots under .kiseki/snapshots. */
   readonly browsed: SnapshotSource = {
-    list: async (ns, known) => {
-      const list = () => listSnapshots(this.#client.node, ns).catch((error) => Promise.reject(toFsError(error, "snapshotList")));
+    list: async (ns, known, name) => {
+      const list = () => listSnapshots(this.#client.node, ns, name).catch((error) => Promise.reject(toFsError(error, "snapshotList")));
       return await (known === null ? list() : withOutageFallback(this.calls.outage, list, () => known));
     },
     open: (address, index, shown) => this.#addSnapshot(address, index, shown),

@@ -83,6 +83,16 @@ export interface ShardCache {
   awaitRecalls(numbers: readonly number[], isBuffered: boolean): Promise<void>;
 }
 
+export type ListOptions = Pick<RequestOf<"list">, "limit" | "inodes" | "want" | "only">;
+
+export interface ListedPage {
+  readonly entries: LoadedEntry[];
+  readonly lastHash: Uint8Array<ArrayBuffer>;
+  readonly more: boolean;
+  readonly counters: Counters;
+  readonly dirLeased: boolean;
+}
+
 export class ShardClient {
   readonly name: string;
   readonly staged: StagedTree | null;
@@ -323,11 +333,7 @@ export class ShardClient {
   }
 
   /** Entries of a directory after a hash, in hash order. */
-  async list(
-    dir: FileRef,
-    after: Uint8Array,
-    options: { limit: number; inodes: boolean; want: InodeWant },
-  ): Promise<{ entries: LoadedEntry[]; lastHash: Uint8Array; more: boolean; counters: Counters; dirLeased: boolean }> {
+  async list(dir: FileRef, after: Uint8Array, options: ListOptions): Promise<ListedPage> {
     // A stalled batch must not block the listing of other directories.
     const isFlushed = await this.flush().then(
       () => true,
@@ -342,7 +348,7 @@ export class ShardClient {
     }
     const entries = response.entries.map(({ hash, dentry, inode }) => this.#open.entry(dir, hash, dentry, inode, askedAt));
     const dirLeased = response.dirLeased && this.#recalls.allows(dir.number, askedAt);
-    const lastHash = response.entries.at(-1)?.hash ?? after;
+    const lastHash = new Uint8Array(response.entries.at(-1)?.hash ?? after);
     return { entries, lastHash, more: response.more, counters: response.counters, dirLeased };
   }
 

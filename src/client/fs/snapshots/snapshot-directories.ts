@@ -36,8 +36,8 @@ export type IndexedSnapshot = readonly [index: number, address: string];
 export type ShownIndex = readonly [index: number, shown: number];
 
 export interface SnapshotSource {
-  /** During an outage it falls back to `known`, or waits if that is null. */
-  list(ns: string, known: readonly SnapshotInfo[] | null): Promise<readonly SnapshotInfo[]>;
+  /** During an outage it falls back to `known`, or waits if that is null. With `name`, the result may omit all other snapshots. */
+  list(ns: string, known: readonly SnapshotInfo[] | null, name?: Name): Promise<readonly SnapshotInfo[]>;
   open(address: string, index: number, shown: number): Volume;
 }
 
@@ -147,7 +147,7 @@ export class SnapshotDirectories {
       readdir: async (offset, fill) => {
         if (!fillDots(ino, outerIno(live), offset, fill)) return;
         // Ids ascend, so they are stable offsets.
-        const listed = await this.#list(live);
+        const listed = (offset === 0 ? undefined : this.#listed.get(live)) ?? (await this.#list(live));
         for (const snapshot of listed) {
           const { id, name } = snapshot;
           if (COOKIE_MIN + id <= offset) continue;
@@ -158,17 +158,26 @@ export class SnapshotDirectories {
     };
   }
 
-  /** No lease covers the last listing, so it cannot show that a snapshot is absent. It serves in an outage only if it has `wanted`. */
-  async #list(live: Volume, wanted?: Name): Promise<readonly SnapshotInfo[]> {
+  /**
+   * A listing that is current about this name. The node is asked for all snapshots unless the last listing has that snapshot. No
+   * lease covers that listing, so it cannot show that a snapshot is absent, and serves in an outage only if it has the name.
+   */
+  async #listFor(live: Volume, name: Name): Promise<readonly SnapshotInfo[]> {
+    const idIn = (snapshots: readonly SnapshotInfo[]): number | undefined => snapshots.find((snapshot) => snapshot.name === name)?.id;
     const last = this.#listed.get(live) ?? [];
-    const snapshots = await this.#source.list(live.name, last.some(({ name }) => name === wanted) ? last : null);
+    const id = idIn(last);
+    return id !== undefined && idIn(await this.#source.list(live.name, last, name)) === id ? last : await this.#list(live);
+  }
+
+  async #list(live: Volume): Promise<readonly SnapshotInfo[]> {
+    const snapshots = await this.#source.list(live.name, null);
     this.#listed.set(live, snapshots);
     return snapshots;
   }
 
   /** Asks the node every time: it does not notify mounts when a name passes to a new snapshot. */
   async lookupSnapshot(live: Volume, name: Name): Promise<Attr | null> {
-    const listed = await this.#list(live, name);
+    const listed = await this.#listFor(live, name);
     const found = listed.find((snapshot) => snapshot.name === name);
     if (found === undefined) return null;
     const { index, shown } = this.#placeOf(live, found, listed);

@@ -168,7 +168,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   keyPut: { request: keyEpoch, response: nothing },
   snapshotCreate: { request: fc.record({ ns, name: snapshotName, token: count }), response: fc.record({ snapshot }) },
   snapshotList: {
-    request: fc.record({ ns }),
+    request: fc.record({ ns, only: snapshotName }, { requiredKeys: ["ns"] }),
     response: fc.oneof(
       fc.record({ snapshots: few(snapshot) }),
       fc.record(

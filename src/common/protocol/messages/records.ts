@@ -13,6 +13,7 @@ import {
   list,
   nullable,
   operation,
+  optional,
   signed,
   struct,
   type TypeOf,
@@ -164,10 +165,13 @@ export const RECORD_OPS = {
     { ns: namespace, key, want, leaseParent: flag },
     { dentry: recordOrNull, inode: nullable(bundle), parentLeased: flag },
   ),
-  /** Entries of a directory in hash order, those with hash > after (empty: from the start). */
+  /**
+   * Entries of a directory in hash order, those with hash > after (empty: from the start). With "list-filters", the ascending hashes in
+   * `only` select the entries instead. That is a hint: an older node returns other entries.
+   */
   list: operation(
     34,
-    { ns: namespace, dir: inode, after: position, limit, inodes: flag, want, leaseDir: flag },
+    { ns: namespace, dir: inode, after: position, limit, inodes: flag, want, leaseDir: flag, only: optional(list(nameHash, GET_KEYS_MAX)) },
     { entries: list(entry, RESPONSE_RECORDS_MAX), more: flag, counters, dirLeased: flag },
   ),
   /** Records with from <= key < to (empty `to`: no end), in key order. */

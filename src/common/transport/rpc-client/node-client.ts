@@ -524,6 +524,11 @@ function partsFor({ op, id, request, parts }: Pending, { features }: Terms): Uin
     const { isPrivate: _, ...counted } = request as RequestOf<typeof op>;
     return encodeRequestFrame(op, id, counted);
   }
+  if ((op === "list" || op === "snapshotList") && "only" in request && !features.includes("list-filters")) {
+    const { only: _, ...unfiltered } = request as RequestOf<typeof op>;
+    // A page of other entries would be of no use.
+    return encodeRequestFrame(op, id, op === "list" ? { ...unfiltered, limit: 1 } : unfiltered);
+  }
   const commit = op === "commit" ? (request as RequestOf<"commit">) : null;
   if (commit?.delta.isRelocation !== undefined) {
     // Also without the feature "ranges": the fields after an omitted `isWithinRanges` would not be sent.

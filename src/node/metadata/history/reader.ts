@@ -5,7 +5,7 @@
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { RECORD_KEY_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { InodeBundle } from "#common/protocol/messages.ts";
-import type { Listing, RangeResponse, ShardReader } from "../engine.ts";
+import type { EntrySelection, Listing, RangeResponse, ShardReader } from "../engine.ts";
 import { type Records, recordsOf, type StepReads } from "../read-steps.ts";
 import type { Statements } from "../tables/database.ts";
 import type { Drops } from "../tables/drops.ts";
@@ -69,8 +69,9 @@ export class SnapshotReader implements ShardReader {
     return this.#inSteps(this.#firstPage(from, to ?? NO_END, limit, read, ({ records }) => records.length));
   }
 
-  list(dir: number, after: Uint8Array, limit: number, maxBytes: number, region0MaxBytes: number | null): MaybePromise<Listing> {
-    const { from, to } = listingBounds(dir, after);
+  list(dir: number, which: EntrySelection, limit: number, maxBytes: number, region0MaxBytes: number | null): MaybePromise<Listing> {
+    if (!(which instanceof Uint8Array)) return this.#atOnce(() => this.#reads.list(dir, which, limit, maxBytes, region0MaxBytes));
+    const { from, to } = listingBounds(dir, which);
     const read = (start: Uint8Array, end: Uint8Array): Listing => this.#reads.entries(dir, start, end, limit, maxBytes, region0MaxBytes);
     return this.#inSteps(this.#firstPage(from, to ?? NO_END, limit, read, ({ entries }) => entries.length));
   }

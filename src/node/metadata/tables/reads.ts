@@ -9,9 +9,11 @@ import {
   prefixEnd,
   regionKey,
 } from "#common/protocol/model/record-keys.ts";
-import type { Listing, RangeResponse } from "../engine.ts";
+import type { EntrySelection, Listing, RangeResponse } from "../engine.ts";
 import { type KeyedRecordRow, type RecordRow, recordCrc, type Statements } from "./database.ts";
 import type { Drops } from "./drops.ts";
+
+type KeyedRecord = RangeResponse["records"][number];
 
 /** Initial and maximum rows of one query, so that large values are not read far beyond the byte limit. */
 const RANGE_STEP_MIN = 16;
@@ -128,15 +130,30 @@ export class ShardReads {
     return { dentry, inode: dentry === null || dentry.link === 0 ? null : this.inode(dentry.link, region0MaxBytes) };
   }
 
-  list(dir: number, after: Uint8Array, limit: number, maxBytes: number, region0MaxBytes: number | null): Listing {
-    const { from, to } = listingBounds(dir, after);
+  list(dir: number, which: EntrySelection, limit: number, maxBytes: number, region0MaxBytes: number | null): Listing {
+    if (!(which instanceof Uint8Array))
+      return this.#listing(dir, this.#dentries(dir, which.slice(0, limit)), false, maxBytes, region0MaxBytes);
+    const { from, to } = listingBounds(dir, which);
     return this.entries(dir, from, to, limit, maxBytes, region0MaxBytes);
+  }
+
+  /** Reads lazily, so that nothing is read beyond a full response. */
+  *#dentries(dir: number, hashes: readonly Uint8Array[]): Generator<KeyedRecord> {
+    for (const hash of hashes) {
+      const key = dentryKey(dir, hash);
+      const record = this.record(key);
+      if (record !== null) yield { key, record };
+    }
   }
 
   /** Like list, for the entries with from <= key < to. */
   entries(dir: number, from: Uint8Array, to: Uint8Array | null, limit: number, maxBytes: number, region0MaxBytes: number | null): Listing {
-    const prefix = dentryPrefix(dir);
     const { records, more } = this.range(from, to, limit, maxBytes);
+    return this.#listing(dir, records, more, maxBytes, region0MaxBytes);
+  }
+
+  #listing(dir: number, records: Iterable<KeyedRecord>, more: boolean, maxBytes: number, region0MaxBytes: number | null): Listing {
+    const prefix = dentryPrefix(dir);
     const entries: ListEntry[] = [];
     let bytes = 0;
     for (const { key, record } of records) {

@@ -53,10 +53,10 @@ export function readHandlers(connection: ConnectionState): Pick<HandlerTable, Re
         return { response: { dentry, inode: lease(connection, namespace, inode, want), parentLeased } };
       });
     },
-    list: ({ ns, dir, after, limit, inodes, want, leaseDir }) => {
+    list: ({ ns, dir, after, only, limit, inodes, want, leaseDir }) => {
       const namespace = connection.tenant.namespace(ns);
       const read = (): ReturnType<typeof namespace.shard.list> =>
-        namespace.shard.list(dir, after, limit, RESPONSE_TARGET_BYTES, inodes ? want.region0MaxBytes : null);
+        namespace.shard.list(dir, only ?? after, limit, RESPONSE_TARGET_BYTES, inodes ? want.region0MaxBytes : null);
       const listed = readBuffered(connection, namespace, [dir], read, (found) => found.entries.map(({ dentry }) => dentry.link));
       return then(listed, ({ entries, more, counters }) => {
         for (const { inode } of entries) lease(connection, namespace, inode, want);

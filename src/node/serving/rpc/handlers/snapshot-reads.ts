@@ -19,9 +19,9 @@ export function snapshotReadHandlers(inSnapshot: SnapshotAccess): Pick<HandlerTa
       inSnapshot(ns, (reader) =>
         then(reader.lookup(key, want.region0MaxBytes), (found) => ({ response: { ...found, parentLeased: false } })),
       ),
-    list: ({ ns, dir, after, limit, inodes, want }) =>
+    list: ({ ns, dir, after, only, limit, inodes, want }) =>
       inSnapshot(ns, (reader) =>
-        then(reader.list(dir, after, limit, RESPONSE_TARGET_BYTES, inodes ? want.region0MaxBytes : null), (listing) => ({
+        then(reader.list(dir, only ?? after, limit, RESPONSE_TARGET_BYTES, inodes ? want.region0MaxBytes : null), (listing) => ({
           response: { ...listing, dirLeased: false },
         })),
       ),

@@ -33,8 +33,8 @@ export function withSnapshots(connection: ConnectionState, live: LiveHandlers): 
       });
       return { response: { snapshot } };
     },
-    snapshotList: async ({ ns }) => {
-      const snapshots = [...(await connection.tenant.namespace(ns).shard.snapshots())];
+    snapshotList: async ({ ns, only }) => {
+      const snapshots = (await connection.tenant.namespace(ns).shard.snapshots()).filter(({ name }) => only === undefined || name === only);
       if (!connection.features.includes("snapshot-holds")) return { response: { snapshots } };
       const holds = snapshots.flatMap(({ id, holds }) => holds.map((tag) => ({ id, tag })));
       if (!connection.features.includes("live-bytes")) return { response: { snapshots, holds } };
