@@ -149,6 +149,7 @@ export class Filesystem implements SharedVfs {
   async wipe(): Promise<void> {
     this.#unopened.clear();
     const { mounted, snapshots } = this.#volumes;
+    mounted[0]?.namespace.listener?.largeDirectories.wipe();
     await Promise.all([...mounted.map(({ namespace }) => namespace.leases.wipe()), snapshots?.wipe()]);
     await mounted[0]?.namespace.kernel?.wipeImmutable?.();
   }

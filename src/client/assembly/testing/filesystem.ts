@@ -7,6 +7,7 @@ import { journalBytes } from "#client/fs/journal/journal.ts";
 import { type Caller, type HandleId, OpenFlag } from "#client/fs/posix/vfs.ts";
 import { resolveMountConfig } from "#common/config/mount-config.ts";
 import { createLogger } from "#common/log.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TestNode } from "#node/testing/node.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
 
@@ -30,6 +31,8 @@ export class TestFilesystem {
   readonly requests: string[] = [];
   /** The keys of its `get` requests. */
   recordsRequested = 0;
+  /** The snapshots in all responses to its `snapshotList` requests. */
+  snapshotsReceived = 0;
   readonly #settings: Settings;
   readonly #opened: OpenedFilesystem;
   readonly #memory: Uint8Array;
@@ -43,7 +46,11 @@ export class TestFilesystem {
     node.call = (op, ...rest) => {
       this.requests.push(op);
       if (op === "get") this.recordsRequested += rest[0].keys.length;
-      return call(op, ...rest);
+      if (op !== "snapshotList") return call(op, ...rest);
+      return call(op, ...rest).then((result) => {
+        this.snapshotsReceived += result.response.snapshots.length;
+        return result;
+      });
     };
   }
 
@@ -78,6 +85,10 @@ export class TestFilesystem {
 
   get fs(): Filesystem {
     return this.#opened.filesystem;
+  }
+
+  get node(): NodeClient {
+    return this.#opened.client.node;
   }
 
   get arena(): BlockArena {

@@ -10,16 +10,19 @@ import { CorruptionError, placeholderAttributes } from "../shard/corruption.ts";
 import type { LoadedEntry, LoadedInode } from "../shard/loaded.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import { withOutageFallback } from "../shard/outage-fallback.ts";
-import type { ShardClient } from "../shard/shard-client.ts";
+import type { ListedPage, ListOptions, ShardClient } from "../shard/shard-client.ts";
+import type { ListedEntry } from "../shard/staged-tree.ts";
 import { DIRECTORY_ENTRIES_MAX, type Directory, type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "./directory.ts";
 import { Inode } from "./inode.ts";
 import type { InodeTable } from "./inode-table.ts";
 import { ListingCredit } from "./listing-credit.ts";
 
-/** Lookups list a directory only if it has at most this many entries. */
+/** Lookups list a directory only if it has at most this many entries. Any other directory is called large. */
 const LIST_INSTEAD_ENTRIES_MAX = 4_096;
 /** Entries per round trip of a listing. */
 const LIST_PAGE_ENTRIES = 1_024;
+/** Prefetched directories that are remembered: twice the window of a walk. */
+const PREFETCHED_MAX = 32;
 
 /** What an application has needed a listing for. */
 export type DirectoryUse = "lookup" | "readdir";
@@ -30,6 +33,7 @@ interface InodeCache {
   readonly wants: InodeWant;
   peek(number: number): Inode | undefined;
   leasesHold(): boolean;
+  isUsable(inode: Inode): boolean;
   isStaged(inode: Inode): boolean;
   bypassesCache(directory: number): boolean;
   uncached(loaded: LoadedInode): Inode;
@@ -37,7 +41,15 @@ interface InodeCache {
   absorb(loaded: LoadedInode, nowMs?: number): Inode;
 }
 
-type OnUsed = (dir: Inode, use: DirectoryUse, wasPrefetched: boolean) => void;
+/** See DirectoryListener in namespace.ts. */
+interface DirectoryEvents {
+  onUsed(dir: Inode, use: DirectoryUse, wasPrefetched: boolean): void;
+  onListed(dir: Inode, after: number, entries: readonly ListedEntry[]): void;
+  onEntryMiss(dir: Inode, name: Name): Promise<void>;
+}
+
+/** The part of a listing to fetch. Default: a whole page. */
+type Selection = Partial<Pick<ListOptions, "limit" | "only">>;
 
 interface Found {
   readonly entry: DirectoryEntry;
@@ -46,13 +58,15 @@ interface Found {
 
 export class DirectoryCache {
   readonly listingCredit = new ListingCredit();
+  /** The numbers of the directories that were prefetched last, the oldest first. */
+  readonly prefetched: number[] = [];
   readonly #cache: InodeCache;
   readonly #table: InodeTable;
   readonly #calls: Pick<NodeCalls, "outage">;
-  readonly #onUsed: OnUsed;
+  readonly #events: DirectoryEvents;
 
-  constructor(cache: InodeCache, table: InodeTable, calls: Pick<NodeCalls, "outage">, onUsed: OnUsed) {
-    this.#onUsed = onUsed;
+  constructor(cache: InodeCache, table: InodeTable, calls: Pick<NodeCalls, "outage">, events: DirectoryEvents) {
+    this.#events = events;
     this.#cache = cache;
     this.#table = table;
     this.#calls = calls;
@@ -83,10 +97,39 @@ export class DirectoryCache {
     return dir?.cachedDirectory == null || !this.isDirectoryHeld(dir) ? undefined : dir.cachedDirectory.find(name);
   }
 
+  /** Whether a lookup of the name needs no request. */
+  isCached(dir: Inode, name: Name): boolean {
+    const entry = this.directoryOf(dir).find(name);
+    if (entry === undefined) return false;
+    const inode = this.#cache.peek(entry.number);
+    return inode === undefined ? entry.number === 0 : this.#cache.isUsable(inode);
+  }
+
   // ---- lookup ----
+
+  /** Call it before a name is used. In a large directory, a miss may then fetch the name together with those that are likely to follow. */
+  fetchAhead(dir: Inode, name: Name): MaybePromise<void> {
+    if (!this.#isLarge(dir) || this.isCached(dir, name) || dir.directory.contention?.isOn === true) return;
+    return withOutageFallback(
+      this.#calls.outage,
+      () => this.#events.onEntryMiss(dir, name),
+      () => undefined,
+    );
+  }
+
+  /** A directory stays large while it is being emptied, because the inodes of its last entries may have been evicted too. */
+  #isLarge(dir: Inode): boolean {
+    dir.directory.wasLarge ||= (dir.counters?.entries ?? 0) > LIST_INSTEAD_ENTRIES_MAX;
+    return dir.directory.wasLarge && !this.#cache.isStaged(dir);
+  }
 
   /** Resolves a name; null if it does not exist. The inode is at most meta_ttl_ms old. */
   lookup(dir: Inode, name: Name): MaybePromise<Inode | null> {
+    const fetching = this.fetchAhead(dir, name);
+    return fetching instanceof Promise ? fetching.then(() => this.#lookup(dir, name)) : this.#lookup(dir, name);
+  }
+
+  #lookup(dir: Inode, name: Name): MaybePromise<Inode | null> {
     const directory = this.directoryOf(dir);
     if (directory.isPrefetched) this.noteUse(dir, "lookup");
     const entry = directory.find(name);
@@ -258,7 +301,7 @@ export class DirectoryCache {
     let total = 0;
     let isWhole = true;
     for (let after = new Uint8Array(), more = true; more; ) {
-      const page = await this.listPage(dir, after);
+      const page = await this.#listPage(dir, after);
       if (bumps === -1) {
         askedAt = this.#leaseDirectory(directory, page.dirLeased, askedAt);
         bumps = page.counters.bumps;
@@ -280,20 +323,39 @@ export class DirectoryCache {
   /** Lists and caches one page at a time, for a caller that looks the entries up before their inodes are evicted. */
   async *pages(dir: Inode): AsyncGenerator<LoadedEntry["dentry"][]> {
     for (let after = new Uint8Array(), more = true; more; ) {
-      const { directory } = dir;
-      const { changes } = directory;
-      const page = await this.listPage(dir, after);
-      const askedAt = this.#leaseDirectory(directory, page.dirLeased, changes);
-      for (const { dentry } of page.entries) if (!dentry.isCorrupt) directory.learn(dentry.name, dentry, askedAt);
-      this.#table.trimDirectories(dir);
+      const page = await this.cachePage(dir, after);
       yield page.entries.map(({ dentry }) => dentry);
       ({ lastHash: after, more } = page);
     }
   }
 
+  /** Fetches entries after a hash, and caches them and their inodes. */
+  async cachePage(dir: Inode, after: Uint8Array, selection: Selection = {}): Promise<ListedPage> {
+    const directory = this.directoryOf(dir);
+    const { changes } = directory;
+    const page = await this.#listPage(dir, after, selection);
+    const askedAt = this.#leaseDirectory(directory, page.dirLeased, changes);
+    if (!directory.isLeased) return page;
+    for (const { dentry } of page.entries) if (!dentry.isCorrupt) directory.learn(dentry.name, dentry, askedAt);
+    this.#table.trimDirectories(dir);
+    return page;
+  }
+
+  /** Fetches those of the names that are not cached, in one request. The response may omit any, so it never shows that a name is absent. */
+  async cacheNames(dir: Inode, names: readonly Name[]): Promise<void> {
+    const only = names.filter((name) => !this.isCached(dir, name)).map((name) => this.#cache.shard.nameHash(dir.number, name));
+    if (only.length > 0) await this.cachePage(dir, new Uint8Array(), { only: only.sort(Buffer.compare) });
+  }
+
+  /** Reports the entries after the cookie `after` that readdir is about to return. */
+  noteListed(dir: Inode, after: number, entries: readonly ListedEntry[]): void {
+    if (this.#isLarge(dir)) this.#events.onListed(dir, after, entries);
+  }
+
   /** Like listWhole, for a directory that no application has used yet. */
   prefetch(dir: Inode): Promise<void> {
     dir.directory.isPrefetched = true;
+    if (this.prefetched.push(dir.number) > PREFETCHED_MAX) this.prefetched.shift();
     return this.listWhole(dir);
   }
 
@@ -302,22 +364,13 @@ export class DirectoryCache {
     const { directory } = dir;
     const { isPrefetched } = directory;
     directory.isPrefetched = false;
-    this.#onUsed(dir, use, isPrefetched);
+    this.#events.onUsed(dir, use, isPrefetched);
   }
 
   /** Fetches one page of entries after a hash, and caches their inodes. */
-  async listPage(
-    dir: Inode,
-    after: Uint8Array,
-  ): Promise<{
-    entries: LoadedEntry[];
-    lastHash: Uint8Array<ArrayBuffer>;
-    more: boolean;
-    counters: NonNullable<Inode["counters"]>;
-    dirLeased: boolean;
-  }> {
+  async #listPage(dir: Inode, after: Uint8Array, selection: Selection = {}): Promise<ListedPage> {
     const want = { lease: true, region0MaxBytes: 0 };
-    const page = await this.#cache.shard.list(dir, after, { limit: LIST_PAGE_ENTRIES, inodes: true, want });
+    const page = await this.#cache.shard.list(dir, after, { limit: LIST_PAGE_ENTRIES, inodes: true, want, ...selection });
     const nowMs = performance.now();
     for (const entry of page.entries) {
       const loaded = this.#inodeOf(dir, entry);
@@ -328,6 +381,6 @@ export class DirectoryCache {
     }
     dir.absorbCounters(page.counters);
     dir.directory.seen(page.counters);
-    return { ...page, lastHash: new Uint8Array(page.lastHash) };
+    return page;
   }
 }

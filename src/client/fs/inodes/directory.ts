@@ -41,6 +41,8 @@ export class Directory {
   readOpenCount = 0;
   /** It was or is being prefetched, and has not been used yet. */
   isPrefetched = false;
+  /** It has had too many entries for a lookup to list it. */
+  wasLarge = false;
   /** A listing in progress that others may wait for. */
   listing: Promise<void> | null = null;
   /** The node recalls the entries before it responds to another mount's change. */
@@ -50,6 +52,8 @@ export class Directory {
   #isComplete = false;
   /** The cursor of nextToLease. */
   #toLease: Iterator<DirectoryEntry, undefined> | null = null;
+  /** Names that nextToLease returns before it uses its cursor. */
+  #expected: Name[] = [];
   /** The bump counter at the last complete listing, this client's bumps since, and the highest counter seen. */
   #baseBumps = 0;
   #ownBumps = 0;
@@ -95,8 +99,15 @@ export class Directory {
     return this.#entries.get(name) ?? (this.isComplete ? ABSENT : undefined);
   }
 
+  /** An application is about to use these entries, so it will change them next if it changes any. */
+  expectChanges(names: Name[]): void {
+    this.#expected = names;
+    this.#toLease = null;
+  }
+
   /** The inode numbers of the next `count` entries, each once per listing. For lease-ahead.ts. */
   nextToLease(count: number): number[] {
+    if (this.#expected.length > 0) return this.#expected.splice(0, count).flatMap((name) => this.#entries.get(name)?.number || []);
     this.#toLease ??= this.#entries.values();
     const numbers: number[] = [];
     while (numbers.length < count) {
@@ -218,6 +229,7 @@ export class Directory {
   }
 
   #begin(): void {
+    this.#expected = [];
     this.#toLease = null;
     this.#absentCount = 0;
     this.#isComplete = false;

@@ -2,6 +2,7 @@
  * Requests exclusive leases ahead of an application that changes existing files one by one (rm -r, chmod -R, mv *). A mount gets them
  * automatically only for inodes that it creates, so each such change would otherwise cost a round trip.
  */
+import { pushAll } from "#common/arrays.ts";
 import type { Inode } from "./inode.ts";
 
 /** Changes this close together count as a walk. A single change takes no extra leases, which other mounts would have to recall. */
@@ -11,6 +12,7 @@ const ENTRIES_AT_ONCE = 1_024;
 
 /** Implemented by NamespaceCache. */
 export interface KnownInodes {
+  readonly directories: { readonly prefetched: readonly number[] };
   peek(number: number): Inode | undefined;
   isCurrent(inode: Inode): boolean;
   isStaged(inode: Inode): boolean;
@@ -24,20 +26,32 @@ export class LeaseAhead {
     this.#namespace = namespace;
   }
 
-  /** Returns siblings of the changed inodes, each once while the directory stays cached. */
+  /** Returns siblings of the changed inodes, each once while the directory stays cached. In a tree walk, the next directories follow. */
   after(changed: readonly number[]): number[] {
     const namespace = this.#namespace;
     const inodes = changed.flatMap((number) => namespace.peek(number) ?? []);
     // If a change touches a file, any directory in it is only the parent.
-    const directory = inodes.find(({ isDirectory }) => !isDirectory)?.foundIn?.cachedDirectory;
-    if (directory == null) return [];
+    const dir = inodes.find(({ isDirectory }) => !isDirectory)?.foundIn;
+    if (dir?.cachedDirectory == null) return [];
     const beforeMs = this.#lastChangeMs;
     this.#lastChangeMs = performance.now();
     if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) return [];
-    return directory.nextToLease(ENTRIES_AT_ONCE).filter((number) => {
+    const numbers = dir.cachedDirectory.nextToLease(ENTRIES_AT_ONCE);
+    // A walk that changes another tree, as cp -r does, must not take the leases of the tree that it reads.
+    if (namespace.directories.prefetched.includes(dir.number)) this.#addUpcoming(numbers);
+    return [...new Set(numbers)].filter((number) => {
       const inode = namespace.peek(number);
       // A staged inode's cached state comes from its snapshot, so no buffered change may build on it.
       return inode !== undefined && !inode.isPinned && namespace.isCurrent(inode) && !namespace.isStaged(inode);
     });
+  }
+
+  /** Adds the directories that were listed ahead of the walk, with their entries. */
+  #addUpcoming(numbers: number[]): void {
+    for (const number of this.#namespace.directories.prefetched) {
+      const directory = this.#namespace.peek(number)?.cachedDirectory;
+      if (directory?.isPrefetched !== true || !directory.isComplete || numbers.length + directory.presentCount >= ENTRIES_AT_ONCE) continue;
+      pushAll(numbers, [number, ...directory.nextToLease(directory.presentCount)]);
+    }
   }
 }

@@ -31,7 +31,7 @@ import type { InodeWant } from "#common/protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { FsError, isStale } from "../posix/errno.ts";
-import { type Attr, after, type Caller, type KernelCache, type Offset } from "../posix/vfs.ts";
+import { type Attr, after, type Caller, type KernelCache, type Name, type Offset } from "../posix/vfs.ts";
 import { FileType, regionFits } from "../records/inode-record.ts";
 import type { BatchRebaser } from "../shard/batch-rebaser.ts";
 import { CorruptionError, isPlaceholderNumber } from "../shard/corruption.ts";
@@ -40,6 +40,7 @@ import type { LoadedFile, LoadedInode } from "../shard/loaded.ts";
 import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
 import { withOutageFallback } from "../shard/outage-fallback.ts";
 import { type ShardCache, ShardClient } from "../shard/shard-client.ts";
+import type { ListedEntry } from "../shard/staged-tree.ts";
 import { DirectoryCache, type DirectoryUse } from "./directory-cache.ts";
 import type { FileHolds } from "./file-holds.ts";
 import { Inode } from "./inode.ts";
@@ -62,6 +63,13 @@ const ROOT_TIMEOUT_MS = 1_000;
 export interface DirectoryListener {
   /** A directory is listed on demand, or a prefetched one is first used. */
   onDirectoryUsed(namespace: NamespaceCache, dir: Inode, use: DirectoryUse, wasPrefetched: boolean): void;
+  /** See ../prefetch/large-directories.ts. */
+  readonly largeDirectories: {
+    onListed(namespace: NamespaceCache, dir: Inode, after: number, entries: readonly ListedEntry[]): void;
+    onEntryMiss(namespace: NamespaceCache, dir: Inode, name: Name): Promise<void>;
+    onInodeMiss(namespace: NamespaceCache, number: number): MaybePromise<void>;
+    wipe(): void;
+  };
 }
 
 export interface NamespaceOptions {
@@ -100,6 +108,7 @@ export class NamespaceCache {
   readonly directories: DirectoryCache;
   readonly leases: LeaseRecall;
   readonly waits: LongWaits;
+  readonly listener: DirectoryListener | null;
   /** null until the volume is attached to a FUSE session. */
   kernel: KernelCache | null = null;
   /** The highest directory that the mount shows: the root, or the one that the subdir option names. */
@@ -137,9 +146,12 @@ export class NamespaceCache {
     this.shard = shard;
     this.#order = writes?.orderOf?.(this) ?? (() => CLOSE_TO_OPEN);
     this.waits = new LongWaits(options.log, () => this.leasesHold());
-    this.directories = new DirectoryCache(this, this.#inodes, calls, (dir, use, wasPrefetched) =>
-      options.listener?.onDirectoryUsed(this, dir, use, wasPrefetched),
-    );
+    this.listener = options.listener ?? null;
+    this.directories = new DirectoryCache(this, this.#inodes, calls, {
+      onUsed: (dir, use, wasPrefetched) => this.listener?.onDirectoryUsed(this, dir, use, wasPrefetched),
+      onListed: (dir, cookie, entries) => this.listener?.largeDirectories.onListed(this, dir, cookie, entries),
+      onEntryMiss: async (dir, name) => await this.listener?.largeDirectories.onEntryMiss(this, dir, name),
+    });
     this.leases = new LeaseRecall(this, this.#inodes, this.#removed);
     this.#numbers = new InodeNumbers(
       (count) => shard.grantInos(count),
@@ -221,6 +233,11 @@ export class NamespaceCache {
   /** The attributes for stat(2), with other mounts' buffered changes. */
   stat(number: number): MaybePromise<Attr> {
     const known = this.peek(number);
+    const fetching = known === undefined ? this.listener?.largeDirectories.onInodeMiss(this, number) : undefined;
+    return fetching instanceof Promise ? fetching.then(() => this.#getAndStat(number, this.peek(number))) : this.#getAndStat(number, known);
+  }
+
+  #getAndStat(number: number, known: Inode | undefined): MaybePromise<Attr> {
     const inode = known?.isShared === true ? known : this.get(number);
     return inode instanceof Inode ? this.#stat(inode) : inode.then((fetched) => this.#stat(fetched));
   }

@@ -79,6 +79,7 @@ export class DirectoryReader {
     for (const [name, { number, type, cookie }] of entries) if (number !== 0) items.push({ name, number, type, cookie });
     // A directory that was listed and not changed since is in order already.
     if (!isSorted(items)) items.sort((a, b) => a.cookie - b.cookie);
+    this.#namespace.directories.noteListed(this.#dir, 0, items);
     return { items, after: 0, more: false, changes: this.#dir.directory.changes, isLeased: this.#dir.directory.isLeased };
   }
 
@@ -92,8 +93,9 @@ export class DirectoryReader {
   async #fetch(after: number): Promise<Page> {
     const hash = after < COOKIE_MIN ? new Uint8Array() : hashAfterCookie(after);
     const { changes } = this.#dir.directory;
-    const { entries, more, dirLeased } = await this.#namespace.directories.listPage(this.#dir, hash);
+    const { entries, more, dirLeased } = await this.#namespace.directories.cachePage(this.#dir, hash);
     const items = entries.map(({ dentry }) => ({ name: dentry.name, number: dentry.number, type: dentry.type, cookie: dentry.cookie }));
+    this.#namespace.directories.noteListed(this.#dir, after, items);
     return { items, after, more, changes, isLeased: dirLeased };
   }
 

@@ -47,6 +47,8 @@ export class Entries {
 
   /** Finds a name in the leased cache, or else at the node. */
   async findMaybe(dir: Inode, name: Name): Promise<Found | null> {
+    const fetching = this.namespace.directories.fetchAhead(dir, name);
+    if (fetching instanceof Promise) await fetching;
     const entry = this.namespace.directories.directoryOf(dir).find(name);
     if (entry !== undefined) {
       if (entry.number === 0) return null;
@@ -101,6 +103,19 @@ export class Entries {
       dir.directory.ownChange(after);
       dir.directory.contention?.ownChange(after.bumps);
     });
+  }
+
+  /** Like dropLink, and also removes the entry. The caller adds the directory's bump. */
+  dropName(dir: Inode, name: Name, { entry, inode }: Found, time: Timestamp, change: FullChange): (seq: number) => void {
+    const hash = this.namespace.shard.nameHash(dir.number, name);
+    const key = dentryKey(dir.number, hash);
+    change.checks.push({ kind: "version", key, version: entry.version });
+    change.deletes.push(key);
+    const drop = this.dropLink(inode, hash, time, change);
+    return (seq) => {
+      dir.directory.apply(name, null);
+      drop(seq);
+    };
   }
 
   /**

@@ -55,4 +55,27 @@ export const LIMITS = {
     /** Lookups prefetch no directories for this long after a sign of shuffled reads. */
     shuffledMs: 1_000,
   },
+  entries: {
+    /** Large directories whose use is followed. */
+    directoriesMax: 16,
+    /** The listed names of all those directories. A name takes 13 bytes more than its length. */
+    namesBytes: 40 * MIB,
+    /** The names are dropped when no large directory was listed or missed for this long. */
+    idleMs: 600_000,
+    /** Names that were listed, but may still wait in the buffers of the mount, the kernel and the C library. */
+    unreadNames: 4_096,
+    /** Names that can be sorted in about the time of one miss. */
+    sortedForMiss: 2_048,
+    /** Runs in one directory. A miss starts up to three, so this serves 16 processes. */
+    runsMax: 48,
+    /** A run's window is multiplied by this when it was used up, and otherwise divided. */
+    windowFactor: 4,
+    /** One response of about 400 KiB. It is a power of `windowFactor`. */
+    windowMax: 1_024,
+    /** A run may skip this many entries, and this fraction of its window: they may be cached, or belong to other processes. */
+    gapEntries: 32,
+    gapWindowPart: 1 / 4,
+    /** Misses that fetch nothing ahead after a fetch has not even cached its own entry. */
+    pausedMisses: 32,
+  },
 } as const;

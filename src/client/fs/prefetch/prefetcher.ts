@@ -7,6 +7,7 @@
  *   reads records at equal distances   the blocks of the next records                 strides.ts
  *   reads a directory's small files    the records of the others, then their chunks   siblings.ts, sibling-chunks.ts
  *   walks a tree                       the next listings, and their small files       directories.ts, directory-walk.ts
+ *   goes through a large directory     the next entries and their inodes              large-directories.ts
  *
  * budget.ts shares L1 among them, and stops prefetching whose data is not used. limits.ts has every number.
  */
@@ -19,6 +20,7 @@ import { FileReader, type ReadListener } from "../read/reader.ts";
 import { SmallFiles } from "../read/small-files.ts";
 import { PrefetchBudget } from "./budget.ts";
 import { DirectoryPrefetch } from "./directories.ts";
+import { LargeDirectoryPrefetch } from "./large-directories.ts";
 import { SiblingPrefetch } from "./siblings.ts";
 import { StreamPrefetch } from "./streams.ts";
 import { StridePrefetch } from "./strides.ts";
@@ -31,6 +33,7 @@ export function prefetchingReader(fetcher: BlockFetcher): { reader: FileReader; 
 }
 
 export class Prefetcher implements ReadListener, DirectoryListener {
+  readonly largeDirectories = new LargeDirectoryPrefetch();
   readonly #streams: StreamPrefetch;
   readonly #strides: StridePrefetch;
   readonly #siblings: SiblingPrefetch;

@@ -66,6 +66,8 @@ export interface LoadedEntry {
 
 /** Lower offsets are reserved for the start of a directory, "." and "..". */
 export const COOKIE_MIN = 3;
+/** Cookies are spread evenly below this. */
+export const COOKIE_END = 2 ** 52;
 
 /** The cookie of a 16-byte name hash. */
 export function cookieOf(hash: Uint8Array): number {

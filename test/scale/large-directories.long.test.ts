@@ -1,0 +1,84 @@
+/** Counts the node's requests while applications go through a directory that exceeds a mount's inode cache. */
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { freePort } from "../support/free-port.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
+import { py } from "../support/posix/posix.ts";
+import { releaseBinary } from "../support/releases.ts";
+
+const TIMEOUT_MS = 1_800_000;
+const CREATE = py`
+  import os, sys
+  os.mkdir(sys.argv[1]); os.chdir(sys.argv[1])
+  for i in range(int(sys.argv[2])): os.mknod(f"f{i}")
+`;
+
+let node: TestNode;
+let metricsPort: number;
+beforeAll(async () => {
+  metricsPort = await freePort();
+  node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
+});
+afterAll(cleanUp);
+
+async function requestCount(): Promise<number> {
+  const samples = (await scrape(metricsPort)).matchAll(/^kiseki_node_request_duration_seconds_count\{.*operation="(?!ping)\w+"\} (.+)$/gm);
+  return samples.reduce((sum, [, value]) => sum + Number(value), 0);
+}
+
+test("a node of 0.6.0, which cannot select entries or snapshots, still serves each", async () => {
+  await using old = await TestNode.start({ binary: await releaseBinary("0790f0e") });
+  await using mount = await TestMount.mount(old);
+  await using other = await TestMount.mount(old);
+  await runOk("python3", ["-c", CREATE, join(other.path, "large"), "5000"]);
+  await runOk(KISEKI, ["snapshot", "create", other.path, "one"]);
+  const pass = py`
+    import os, sys
+    here, there = sys.argv[1:]
+    names = sorted(os.listdir(f"{here}/large"))[:500]
+    os.mknod(f"{there}/large/new")
+    print(len({os.stat(f"{here}/{top}/large/{name}").st_ino for top in (".", ".kiseki/snapshots/one") for name in names}))
+  `;
+  expect(Number(await runOk("python3", ["-c", pass, mount.path, other.path]))).toBe(1_000);
+});
+
+describe.each([70_000, 700_000])("a directory of %d files", (files) => {
+  /** Runs a command line on a fresh mount, with the directory in $0. Returns the number that it prints. */
+  async function runCold(command: string, filesPerRequest: number): Promise<number> {
+    await using mount = await TestMount.mount(node);
+    const before = await requestCount();
+    const output = await runOk("bash", ["-o", "pipefail", "-c", command, join(mount.path, "large")], { timeoutMs: TIMEOUT_MS });
+    const requests = (await requestCount()) - before;
+    console.log(`${files} files, ${requests} requests: ${command}`);
+    expect(requests).toBeWithin(1, files / filesPerRequest);
+    return Number(output);
+  }
+
+  beforeAll(async () => {
+    await using mount = await TestMount.mount(node);
+    await runOk("python3", ["-c", CREATE, join(mount.path, "large"), String(files)], { timeoutMs: TIMEOUT_MS });
+  }, TIMEOUT_MS);
+
+  test("ls -l takes one request for 50 files", async () => expect(await runCold('ls -l "$0" | grep -c ^-', 50)).toBe(files), TIMEOUT_MS);
+
+  for (const names of ["os.listdir()", "sorted(os.listdir())"]) {
+    const command = `cd "$0" && python3 -c 'import os; print(len({os.stat(name).st_ino for name in ${names}}))'`;
+    test(
+      `a stat of each name of ${names} takes one request for 50`,
+      async () => expect(await runCold(command, 50)).toBe(files),
+      TIMEOUT_MS,
+    );
+  }
+
+  test(
+    "rm -r takes one request for 30 files",
+    async () => {
+      expect(await runCold('rm -rv "$0" | wc -l', 30)).toBe(files + 1);
+      await using other = await TestMount.mount(node);
+      expect(existsSync(join(other.path, "large"))).toBe(false);
+    },
+    TIMEOUT_MS,
+  );
+});
