@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { CommandJobs } from "#client/daemon/status/command-jobs.ts";
 import { UserView } from "#client/fs/names/user-view.ts";
-import { RenameFlag } from "#client/fs/posix/vfs.ts";
+import { InodeFlag, OpenFlag, RenameFlag } from "#client/fs/posix/vfs.ts";
 import { ReservedDirectories } from "#client/fs/trash/reserved-directories.ts";
 import { Trash } from "#client/fs/trash/trash.ts";
 import { TrashExpiry } from "#client/fs/trash/trash-expiry.ts";
@@ -10,6 +10,7 @@ import { dayName, expiryMs, UNBUCKETED_ENTRIES } from "#client/fs/trash/trash-la
 import { TrashRestore } from "#client/fs/trash/trash-restore.ts";
 import { selectTrash, type TrashSelection } from "#client/fs/trash/trash-selection.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { IS_LONG } from "#test/support/long.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 const ALICE = 1001;
@@ -117,6 +118,51 @@ test("[TRASH-4] each entry expires by the retention of the mount that deleted it
   expect(await leftAt(expiryMs(today, 40) - 1)).toEqual(["/long file", "/unstated file"]);
   expect(await leftAt(expiryMs(today, 40))).toEqual([]);
   expect(await namesIn(mount, await inoOf(mount, ".kiseki", "trash"))).toEqual([]);
+});
+
+/** Runs a pass after every retention has ended. */
+function expire({ fs }: TestFilesystem): Promise<boolean> {
+  const { namespace, tree } = fs.locate(ROOT).volume;
+  return new TrashExpiry(namespace, tree, new AbortController().signal).run(1, Number.MAX_SAFE_INTEGER);
+}
+
+test.each(IS_LONG ? [300, 3_000] : [300])(
+  "[TRASH-4] of six mounts that expire %d entries at once, the further ones add no request for an entry",
+  async (entries) => {
+    const [deleter] = await pair();
+    const requestsOf = async (count: number): Promise<number> => {
+      for (let i = 0; i < entries; i++) await deleter.fs.symlink(caller(), ROOT, `f${i}`, "target");
+      for (let i = 0; i < entries; i++) await deleter.fs.unlink(caller(), ROOT, `f${i}`);
+      const job = await Promise.all(Array.from({ length: count }, () => deleter.another()));
+      for (const { fs } of job) fs.locate(ROOT).volume.trash?.stop();
+      expect(await Promise.all(job.map(expire))).toContain(true);
+      const requests = job.flatMap((mount) => mount.requests).length;
+      await Promise.all(job.map((mount) => mount.end()));
+      expect(await namesIn(deleter, await inoOf(deleter, ".kiseki", "trash"))).toEqual([]);
+      return requests;
+    };
+    /** A mount's requests to find the trash's directories, and to remove them. */
+    const fixed = 30;
+    const alone = await requestsOf(1);
+    expect(alone).toBeLessThan(fixed + entries / 25);
+    expect(await requestsOf(6)).toBeLessThan(alone + 5 * fixed);
+  },
+  TIMEOUT_MS,
+);
+
+test("[TRASH-4] expiry goes past an immutable entry, and keeps the content of open files and of other names", async () => {
+  const [mount, other] = await pair();
+  const names = ["immutable", "linked", "open here", "open there", "plain"];
+  const [immutable, linked, here, there] = await Promise.all(names.map((name) => mount.put(ROOT, name, name)));
+  for (const name of names) await mount.fs.unlink(caller(), ROOT, name);
+  await other.fs.setFlags(caller(), immutable, InodeFlag.IMMUTABLE);
+  await other.fs.link(caller(), linked, ROOT, "saved");
+  const openHere = await mount.fs.open(caller(), here, OpenFlag.O_RDONLY);
+  const openThere = await other.fs.open(caller(), there, OpenFlag.O_RDONLY);
+  await expect(expire(mount)).rejects.toMatchObject({ code: "EPERM" });
+  expect(await trashOf(other)).toEqual(["/immutable file"]);
+  expect([await mount.read(here, openHere.handle), await other.read(there, openThere.handle)]).toEqual(["open here", "open there"]);
+  expect(await other.fs.lookup(ROOT, "saved")).toMatchObject({ nlink: 1, size: "linked".length });
 });
 
 test("[TRASH-6] a rename leaves an entry for whatever it replaces, and none if it fails", async () => {

@@ -27,7 +27,7 @@ import type { SmallFiles } from "../read/small-files.ts";
 import { FileType } from "../records/inode-record.ts";
 import { emptyChange } from "../shard/change.ts";
 import { hashText } from "../shard/loaded.ts";
-import { bump, dentryPut, Entries, entryOf, type RemovalChecks, withChange } from "./entries.ts";
+import { bump, dentryPut, Entries, entryOf, type Found, type RemovalChecks, withChange } from "./entries.ts";
 import { type InodeDetails, NewInode } from "./new-inode.ts";
 import { Renamer } from "./rename.ts";
 
@@ -216,18 +216,13 @@ export class Tree {
         access?.requireMayRemove(dir, name, found.inode);
         const time = now();
         const change = emptyChange();
-        const hash = this.#namespace.shard.nameHash(dir.number, name);
-        const key = dentryKey(dir.number, hash);
-        change.checks.push({ kind: "version", key, version: found.entry.version });
-        change.deletes.push(key);
         change.bumps.push(bump(dir, 0, -1, time));
-        const drop = this.#entries.dropLink(found.inode, hash, time, change);
+        const drop = this.#entries.dropName(dir, name, found, time, change);
         try {
           const isKnown = this.#entries.isKnown(dir, name, found);
           const result = await this.#namespace.shard.commit({ ...change, request, isKnown });
           if (!result.ok) return false;
           this.#entries.entriesChanged([dir], result.counters);
-          dir.directory.apply(name, null);
           drop(result.seq);
           return true;
         } finally {
@@ -237,6 +232,34 @@ export class Tree {
       if (done) return found.inode;
       await retry.afterConflict([found.inode]);
       await this.#entries.refresh(dir, name, found.inode);
+    }
+  }
+
+  /**
+   * Removes names of distinct non-directories in one delta, which needs no leases. Returns false, and removes none, if any name or inode has
+   * changed since it was found. Throws EPERM.
+   */
+  unlinkAll(dir: Inode, files: ReadonlyMap<Name, Found>): Promise<boolean> {
+    // In the order in which a rename takes its locks.
+    const inodes = Array.from(files.values(), ({ inode }) => inode).sort((a, b) => a.number - b.number);
+    const lockFrom = (i: number): Promise<boolean> => inodes[i]?.locked(() => lockFrom(i + 1)) ?? this.#unlinkLocked(dir, files);
+    return lockFrom(0);
+  }
+
+  async #unlinkLocked(dir: Inode, files: ReadonlyMap<Name, Found>): Promise<boolean> {
+    for (const { inode } of files.values()) requireMayRemove(dir, inode);
+    const time = now();
+    const change = emptyChange();
+    change.bumps.push(bump(dir, 0, -files.size, time));
+    const drops = Array.from(files, ([name, found]) => this.#entries.dropName(dir, name, found, time, change));
+    try {
+      const result = await this.#namespace.shard.commit(change);
+      if (!result.ok) return false;
+      this.#entries.entriesChanged([dir], result.counters);
+      for (const drop of drops) drop(result.seq);
+      return true;
+    } finally {
+      for (const { inode } of files.values()) inode.endDelete();
     }
   }
 

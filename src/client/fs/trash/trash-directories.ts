@@ -40,12 +40,21 @@ export async function findTrash(namespace: NamespaceCache): Promise<Inode | null
 }
 
 /** Takes no leases and caches nothing, so a large trash neither evicts inodes in use nor slows other mounts' deletions. */
-export async function* entriesOf({ shard }: NamespaceCache, directory: FileRef, inodes = true): AsyncGenerator<LoadedEntry> {
+export async function* pagesOf(
+  { shard }: NamespaceCache,
+  directory: FileRef,
+  inodes: boolean,
+  limit: number,
+): AsyncGenerator<LoadedEntry[]> {
   for (let after: Uint8Array = new Uint8Array(), more = true; more; ) {
-    const page = await shard.list(directory, after, { limit: PAGE_ENTRIES, inodes, want: { lease: false, region0MaxBytes: 0 } });
-    [after, more] = [new Uint8Array(page.lastHash), page.more];
-    yield* page.entries;
+    const page = await shard.list(directory, after, { limit, inodes, want: { lease: false, region0MaxBytes: 0 } });
+    [after, more] = [page.lastHash, page.more];
+    yield page.entries;
   }
+}
+
+export async function* entriesOf(namespace: NamespaceCache, directory: FileRef, inodes = true): AsyncGenerator<LoadedEntry> {
+  for await (const page of pagesOf(namespace, directory, inodes, PAGE_ENTRIES)) yield* page;
 }
 
 export async function subdirectoriesOf(namespace: NamespaceCache, directory: FileRef): Promise<Dentry[]> {
@@ -75,13 +84,15 @@ export function createDirectory(tree: Tree, caller: Caller, parent: Inode, name:
   return tree.make(caller, parent, name, mode, { copyOf: { attributes: { ...newRoot("", ROOT_CALLER), mode }, xattrs: new Map() } });
 }
 
-/** Removes a subdirectory unless it has entries, or another mount was faster. */
-export async function removeIfEmpty(namespace: NamespaceCache, tree: Tree, parent: number, name: Name): Promise<void> {
+/** Removes a subdirectory unless it has entries. Returns false if another mount was faster. */
+export async function removeIfEmpty(namespace: NamespaceCache, tree: Tree, parent: number, name: Name): Promise<boolean> {
   try {
     await tree.rmdir(await namespace.getDirectory(parent), name);
   } catch (error) {
-    if (!isGone(error) && !(error instanceof FsError && error.code === "ENOTEMPTY")) throw error;
+    if (isGone(error)) return false;
+    if (!(error instanceof FsError && error.code === "ENOTEMPTY")) throw error;
   }
+  return true;
 }
 
 export async function pruneBuckets(namespace: NamespaceCache, tree: Tree, group: Dentry): Promise<void> {

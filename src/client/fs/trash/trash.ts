@@ -12,6 +12,7 @@
  * for lack of space, the deletion still succeeds, and is logged. Deleting in the trash is final.
  */
 
+import { backoffMs } from "#common/async/backoff.ts";
 import type { Logger } from "#common/log.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { loadXattrs } from "../inodes/attributes.ts";
@@ -33,6 +34,8 @@ import { TrashPlaces } from "./trash-places.ts";
 /** The first expiry pass waits until the mount has started. */
 const FIRST_EXPIRY_MS = 5_000;
 const EXPIRY_INTERVAL_MS = 3_600_000;
+/** A mount that has left a pass to another one looks again after this time, because that mount may have died. */
+const OVERTAKEN_BACKOFF = { firstMs: 5_000, maxMs: EXPIRY_INTERVAL_MS };
 /** Attempts while other mounts keep changing a name, or keep removing the directory for its entry. */
 const ATTEMPTS_MAX = 64;
 /** Ends an attempt: the name no longer refers to the inode, or to the kind of inode, that the entry describes. */
@@ -218,16 +221,19 @@ export class Trash {
     return trash !== null && (dir.number === trash.number || dir.stored.parent === trash.number);
   }
 
-  #expireIn(ms: number): ReturnType<typeof setTimeout> {
+  /** `overtaken`: the passes in a row that this mount has left to others. */
+  #expireIn(ms: number, overtaken = 0): ReturnType<typeof setTimeout> {
     const { signal } = this.#stop;
     const { days, policyDays } = this.#options;
     const expire = async (): Promise<void> => {
+      let isOver = true;
       try {
-        await new TrashExpiry(this.#namespace, this.#tree, signal).run(Math.max(days, policyDays), Date.now());
+        isOver = await new TrashExpiry(this.#namespace, this.#tree, signal).run(Math.max(days, policyDays), Date.now());
       } catch (error) {
         if (!signal.aborted) this.#log.warn({ err: error }, "cannot delete expired files from the trash; retrying");
       }
-      if (!signal.aborted) this.#timer = this.#expireIn(EXPIRY_INTERVAL_MS);
+      if (signal.aborted) return;
+      this.#timer = isOver ? this.#expireIn(EXPIRY_INTERVAL_MS) : this.#expireIn(backoffMs(OVERTAKEN_BACKOFF, overtaken), overtaken + 1);
     };
     return setTimeout(expire, ms).unref();
   }
