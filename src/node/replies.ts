@@ -5,6 +5,6 @@ import type { MaybePromise } from "#common/async/maybe-promise.ts";
 export const DONE = { response: {} };
 
 /** Continues synchronously unless `value` is a promise. */
-export function then<T, R>(value: MaybePromise<T>, next: (value: T) => R): MaybePromise<R> {
+export function then<T, R>(value: MaybePromise<T>, next: (value: T) => MaybePromise<R>): MaybePromise<R> {
   return value instanceof Promise ? value.then(next) : next(value);
 }

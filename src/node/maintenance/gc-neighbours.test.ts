@@ -55,8 +55,13 @@ describe.each([6, 60])("with %d idle namespaces", (count) => {
   });
   afterAll(() => node.stop());
 
-  test("[NODE-4] collections keep no namespace open", async () => {
+  test("after a restart, the namespaces are indexed without being opened", async () => {
     await tenant.chunkIndex.refresh();
+    const located = await Array.fromAsync(tenant.chunkIndex.locate([idOf(2)]), ({ shard }) => shard === tenant.namespace("p2").shard);
+    expect([located, openNames().filter((name) => name !== "default")]).toEqual([[true], []]);
+  });
+
+  test("[NODE-4] collections keep no namespace open", async () => {
     for (const { shard } of tenant.namespaces()) await shard.get([]);
     const now = performance.now.bind(performance);
     using _clock = spyOn(performance, "now").mockImplementation(() => now() + 61_000);

@@ -307,10 +307,15 @@ export interface Shard extends ShardReader {
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string>;
 }
 
+/** The result of reading a closed shard without opening it. */
+export interface ShardPeek {
+  readonly summary: ShardSummary;
+  /** The lowest ids of its chunks, sorted. */
+  readonly firstChunks: Uint8Array[];
+}
+
 /** Follows the chunk rows of one shard. */
 export interface ChunkWatcher {
-  /** The shard has been opened, so reading it is cheap for a while. */
-  opened(): void;
   /** These chunks may have got a row. Called before any read can see it. */
   added(ids: readonly Uint8Array[]): void;
   /** Rows have been corrected or removed. */
@@ -321,10 +326,12 @@ export interface ChunkWatcher {
 
 /** A shard that its engine opens on demand, and closes when it is idle. */
 export interface EngineShard extends Shard {
-  /** The shard is closed, and had no unreferenced chunk when it was last open. */
+  /** The shard is closed, and had no unreferenced chunk when it was last read. */
   readonly isAtRest: boolean;
   /** Calls `listener` once, before the shard next changes, or earlier. Returns false instead if a change may be under way. */
   beforeChange(listener: () => void): boolean;
+  /** The ids of chunkRange, from behind `after`. The first page usually leaves a closed shard closed. */
+  chunkIds(after: Uint8Array, limit: number): Promise<Uint8Array[]>;
   /** Neither opens the shard nor keeps it open. Call the result to stop. */
   watchChunks(watcher: ChunkWatcher): () => void;
 }

@@ -7,6 +7,7 @@ import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { Delta } from "#common/protocol/messages.ts";
 import type { WorkQueue } from "#common/transport/rpc-server/time-slices.ts";
+import { then } from "#node/replies.ts";
 import type {
   ChunkSize,
   ChunkSums,
@@ -18,6 +19,7 @@ import type {
   ScrubPosition,
   Shard,
   ShardEvent,
+  ShardPeek,
   ShardReader,
   ShardState,
   ShardSummary,
@@ -55,7 +57,7 @@ export interface ClosableShard extends Shard {
 interface ShardFiles {
   readonly open: () => ClosableShard;
   /** Reads a closed shard. null: it has to be opened. */
-  readonly peek: () => ShardSummary | null;
+  readonly peek: (chunksMax: number) => ShardPeek | null;
 }
 
 /** The open shards of one engine. */
@@ -163,7 +165,7 @@ export class LazyShard implements EngineShard {
   closesAtMs = 0;
   /** ClosableShard.oldestLooseMs at the last close. */
   #oldestLooseMs = Number.POSITIVE_INFINITY;
-  /** The sequence number of the newest delta at the last close. */
+  /** The sequence number of the newest delta at the last close, or else at the first peek. */
   #closedSeq: number | null = null;
   readonly #chunkWatchers = new Set<ChunkWatcher>();
   #rewriteGainBytes = 0;
@@ -309,7 +311,6 @@ export class LazyShard implements EngineShard {
     const { recoveredSeq } = shard.state() as ShardState;
     // Opening can replay deltas that another node has logged.
     if (this.#closedSeq !== null && this.#closedSeq !== recoveredSeq) this.#tellWatchers("lostTrack");
-    this.#tellWatchers("opened");
     if (this.#recoveredSeq === null) {
       this.#recoveredSeq = recoveredSeq;
       this.#onFirst(this, recoveredSeq);
@@ -411,15 +412,24 @@ export class LazyShard implements EngineShard {
   totals(): ShardTotals | null {
     return this.#shard === null ? this.#totals : this.#shard.totals();
   }
-  summary(): MaybePromise<ShardSummary> {
-    if (this.#shard !== null) return this.#shard.summary();
+  /** null: the shard is open, or has to be opened. */
+  #peek(chunksMax: number): MaybePromise<ShardPeek | null> {
+    if (this.#shard !== null || this.#ended) return null;
     const queue = this.#queue;
     const wait = this.#closing ?? (queue?.mayRun === false ? queue.ready() : null);
-    if (wait !== null) return wait.then(() => this.summary());
-    const summary = this.#ended ? null : queue === null ? this.#files.peek() : queue.run(this.#files.peek);
-    if (summary === null) return this.#inBackground((shard) => shard.summary());
-    this.#totals = summary.totals;
-    return summary;
+    if (wait !== null) return wait.then(() => this.#peek(chunksMax));
+    const peek = queue === null ? this.#files.peek(chunksMax) : queue.run(() => this.#files.peek(chunksMax));
+    if (peek === null) return null;
+    this.#totals = peek.summary.totals;
+    this.#closedSeq ??= peek.summary.seq;
+    return peek;
+  }
+  summary(): MaybePromise<ShardSummary> {
+    return this.#shard?.summary() ?? then(this.#peek(0), (peek) => peek?.summary ?? this.#inBackground((shard) => shard.summary()));
+  }
+  async chunkIds(after: Uint8Array, limit: number): Promise<Uint8Array[]> {
+    const peek = after.length === 0 ? await this.#peek(limit) : null;
+    return peek?.firstChunks ?? (await this.chunkRange(after, null, limit)).map(({ id }) => id);
   }
   /** Calls `read` when the totals of a closed shard are known. */
   #fromSummary<T>(read: () => MaybePromise<T>): MaybePromise<T> {

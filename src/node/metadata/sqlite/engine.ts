@@ -208,7 +208,7 @@ export class SqliteEngine implements MetadataEngine {
     };
     const shard = new LazyShard(
       this.#openShards,
-      { open, peek: () => (corruption === null ? peekShard(file, log) : null) },
+      { open, peek: (chunksMax) => (corruption === null ? peekShard(file, log, chunksMax) : null) },
       (opened, recoveredSeq) => {
         if (retiredShard(namespace) === null) this.#options.onFirstOpen?.(tenant, namespace, opened, isNew ? null : recoveredSeq);
       },

@@ -34,9 +34,9 @@ test("a closed shard has the summary that it had while open, and gets no new fil
   const summary = await change(path, { puts });
   const files = readdirSync(directory);
   expect(summary.totals).toMatchObject({ usage: { inodes: 1, bytes: 200 }, sums: { countedBytes: 50_000 } });
-  expect(peekShard(path)).toEqual(summary);
+  expect(peekShard(path)?.summary).toEqual(summary);
   expect(readdirSync(directory)).toEqual(files);
-  expect(peekShard(path, { mark: summary.id, lastSeq: summary.seq })).toEqual(summary);
+  expect(peekShard(path, { mark: summary.id, lastSeq: summary.seq })?.summary).toEqual(summary);
   expect(peekShard(path, { mark: summary.id, lastSeq: summary.seq + 1 })).toBeNull();
 });
 

@@ -1,5 +1,5 @@
 /**
- * Reads the summary of a closed shard for reports and backups, which visit every namespace. That takes a fraction of the time of opening
+ * Reads a closed shard for reports, backups and the chunk index, which visit every namespace. That takes a fraction of the time of opening
  * it, writes nothing, and displaces no open shard.
  */
 import { constants, Database } from "bun:sqlite";
@@ -7,7 +7,7 @@ import { existsSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { DatabaseFile } from "../checkpoint/database-file.ts";
 import { hasWal } from "../checkpoint/wal.ts";
-import type { ShardSummary } from "../engine.ts";
+import type { ShardPeek, ShardSummary } from "../engine.ts";
 import { KEPT_BYTES_QUERY } from "../history/kept-bytes.ts";
 import { hasHistoryTables, readSnapshots } from "../history/tables.ts";
 import { Journal, journalPaths } from "../journal/journal.ts";
@@ -24,7 +24,7 @@ const WORK_QUERY = `SELECT 1 FROM drops UNION ALL SELECT 1 FROM chunk_refs WHERE
 const HISTORY_WORK_QUERY = "SELECT 1 FROM purges UNION ALL SELECT 1 FROM kept_rows WHERE uncounted > 0";
 
 /** null: the shard has to be opened, because its database lacks deltas, has work left, is of an earlier release, or cannot be read. */
-export function peekShard(path: string, log?: SharedLog): ShardSummary | null {
+export function peekShard(path: string, log?: SharedLog, chunksMax = 0): ShardPeek | null {
   try {
     if (hasWal(path)) return null;
     using held = new DisposableStack();
@@ -37,10 +37,12 @@ export function peekShard(path: string, log?: SharedLog): ShardSummary | null {
     const summary = summaryOf(db, new DatabaseFile(db, path, fd), (name) => getMeta.get(name)?.value ?? 0);
     if (summary === null) return null;
     const { id, seq } = summary;
-    if (log !== undefined) return Buffer.compare(id, log.mark) === 0 && log.lastSeq === seq ? summary : null;
-    if (!journalPaths(`${path}-journal`).some((file) => existsSync(file))) return summary;
+    using chunks = db.prepare<{ id: Uint8Array }, [number]>("SELECT id FROM chunk_refs ORDER BY id LIMIT ?");
+    const peek = { summary, firstChunks: chunks.all(chunksMax).map((row) => row.id) };
+    if (log !== undefined) return Buffer.compare(id, log.mark) === 0 && log.lastSeq === seq ? peek : null;
+    if (!journalPaths(`${path}-journal`).some((file) => existsSync(file))) return peek;
     const journal = held.adopt(new Journal(`${path}-journal`, id, journalFraming({ getMeta })), (opened) => opened.close());
-    return journal.entriesAfter(seq).length === 0 ? summary : null;
+    return journal.entriesAfter(seq).length === 0 ? peek : null;
   } catch {
     // Opening the shard adds the missing tables, or reports the failure.
     return null;

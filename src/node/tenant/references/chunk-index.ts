@@ -4,8 +4,8 @@
  * The index may name too many shards, but never too few. It rules a shard out only after it has scanned the shard's rows itself, and has
  * seen each commit since the start of that scan. Every lookup names the other shards: those not yet scanned, and the unreadable ones.
  *
- * The index is only in memory, so no restore, failover or earlier release can leave a wrong one behind. A shard is scanned when it is
- * first opened. The entries of deleted chunks stay until a sweep calls refresh(). A tenant with one shard needs no index.
+ * The index is only in memory, so no restore, failover or earlier release can leave a wrong one behind. Garbage collection starts the
+ * scans. The entries of deleted chunks stay until a sweep calls refresh(). A tenant with one shard needs no index.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { batchesOf } from "#common/async/batches.ts";
@@ -66,6 +66,8 @@ export class ChunkIndex {
   readonly #bySlot: (Member | undefined)[] = [];
   /** The table may lack chunks of these shards. */
   readonly #unindexed = new Set<Member>();
+  /** Shards that scanNew() has not tried yet. */
+  readonly #untried = new Set<Member>();
   /** Slots that may have entries without a row. */
   #staleSlots = new Set<number>();
   /** Slots whose entries refresh() is removing. A scan into one of them would lose entries. */
@@ -86,7 +88,6 @@ export class ChunkIndex {
     const free = this.#bySlot.indexOf(undefined);
     const slot = free < 0 ? this.#bySlot.length : free;
     const unwatch = shard.watchChunks({
-      opened: () => void this.#startScan(member),
       added: (ids) => {
         member.version++;
         this.#record(member, ids);
@@ -101,6 +102,7 @@ export class ChunkIndex {
     this.#members.set(shard, member);
     this.#bySlot[slot] = member;
     this.#unindexed.add(member);
+    this.#untried.add(member);
   }
 
   remove(shard: Shard): void {
@@ -167,6 +169,14 @@ export class ChunkIndex {
   /** A number that changes when the shard gains, loses or corrects a row; undefined if it is not a member. */
   versionOf(shard: Shard): number | undefined {
     return this.#members.get(shard)?.version;
+  }
+
+  /** Indexes the shards that were added since the last call, so that no later deletion has to open them. Never rejects. */
+  async scanNew(): Promise<void> {
+    if (this.#members.size < 2) return;
+    const members = [...this.#untried];
+    this.#untried.clear();
+    for (const member of members) await this.#startScan(member);
   }
 
   /** Drops the entries of deleted chunks, and indexes all readable shards. It opens no indexed shard that is unchanged. Never rejects. */
@@ -241,7 +251,7 @@ export class ChunkIndex {
   async #scanPage(member: Member, scan: Scan): Promise<boolean> {
     await nextTurn();
     if (member.scan !== scan) return false;
-    const ids = (await member.shard.chunkRange(scan.after, null, STEP_CHUNKS)).map(({ id }) => id);
+    const ids = await member.shard.chunkIds(scan.after, STEP_CHUNKS);
     this.#record(member, ids);
     if (member.scan !== scan) return false;
     scan.after = ids.at(-1) ?? scan.after;
