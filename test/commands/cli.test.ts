@@ -6,9 +6,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { VERSION } from "#common/version.ts";
 import { until } from "../support/deadline.ts";
+import { KISEKI } from "../support/resources.ts";
 import { failureText } from "../support/usage.ts";
 
-const KISEKI = join(import.meta.dir, "../../dist/kiseki");
 const directory = mkdtempSync(join(tmpdir(), "cli-"));
 const path = (name: string) => join(directory, name);
 /** Nothing listens on the discard port of a test machine. */

@@ -1,3 +1,4 @@
+// @needs root, fincore
 import { expect, spyOn, test } from "bun:test";
 import { closeSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
