@@ -25,6 +25,8 @@ const IDLE_MS = 60_000;
 const RECHECK_MS = 10_000;
 /** Looking a chunk up counts as reading this much. */
 const LOOKUP_BYTES = 4 * KIB;
+/** The pause after each shard at the default rate. Even an empty shard takes the thread about 10 ms, and there may be thousands. */
+const SHARD_PAUSE_MS = 1_000;
 
 const stateSchema = z.object({
   begunAt: z.iso.datetime(),
@@ -134,6 +136,7 @@ export class Scrubber {
       await this.#findMissingChunks(name);
       if (this.#isStopped) return await this.#save();
       this.#state.shardsDone.push(keyOf(name));
+      await this.#sleep(SHARD_PAUSE_MS * Math.min(1, RATE_DEFAULT_BYTES / this.#bytesPerSecond));
     }
     for (const [name, tenant] of this.#readsChunks ? tenants : []) {
       if (this.#state.tenantsDone.includes(name)) continue;
