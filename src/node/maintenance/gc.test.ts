@@ -186,3 +186,12 @@ test("while the queue of candidates is crowded, a shard keeps its list, and no s
   expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
   expect(tenant.holds.hasForgotten).toBeFalse();
 });
+
+test("[SPACE-2] an upload from just before a restart is kept at first, even if the node knows no session that could commit it", async () => {
+  const tenant = await restart();
+  await tenant.chunks.put(new Uint8Array(32).fill(IDS.length), new Uint8Array(100), false);
+  // The time of a file has fractions of a millisecond, and must not lie after the collector's start.
+  await Bun.sleep(2);
+  expect(await collectorOf(tenant, true).sweepAll(tenant, SWEEP)).toMatchObject({ keptChunks: 1, freedChunks: 0 });
+  expect(await collectorOf(tenant).sweepAll(tenant, SWEEP)).toMatchObject({ keptChunks: 0, freedChunks: 1 });
+});

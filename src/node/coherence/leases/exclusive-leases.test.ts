@@ -27,6 +27,7 @@ test("other sessions wait until the holder has flushed, and share one recall", a
   expect(leases.grant(b, 1)).toBe(false);
   expect(leases.recall(a, [1, 2])).toBeNull();
   const waits = [leases.recall(b, [1, 1, 3]), leases.recall(null, [1])];
+  expect(waits).not.toContain(null);
   expect(a.asked).toEqual([[1]]);
   expect(leases.isOthers(b, 1)).toBe(true);
   a.response();
