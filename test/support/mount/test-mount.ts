@@ -26,8 +26,8 @@ const MORE_OPTIONS = process.env.KISEKI_TEST_MOUNT_OPTIONS === undefined ? [] : 
 export interface TestMountOptions {
   /** Default: t. */
   tenant?: string;
-  /** Default: default. null: all namespaces. */
-  namespace?: string | null;
+  /** Default: default. */
+  namespace?: string;
   /** More arguments of kiseki mount, such as ["-o", "allow_other"]. */
   args?: string[];
   env?: Record<string, string>;
@@ -69,7 +69,8 @@ export class TestMount implements AsyncDisposable {
       node.addr,
       "--tenant",
       tenant,
-      ...(options.namespace === null ? [] : ["--namespace", options.namespace ?? "default"]),
+      "--namespace",
+      options.namespace ?? "default",
       "--credentials",
       credentials,
     ];

@@ -1,0 +1,43 @@
+/** One mount of all namespaces, as on a login node, that walks every project. */
+import { afterAll, expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
+import { createProjects, fill, jobRequests, leaseCount, prepareJob, walk } from "./projects.ts";
+
+const TIMEOUT_MS = 1_800_000;
+/** cache_l1_max and the 150 MiB of docs/use/MOUNT.md. */
+const MEMORY_MIB = 256 + 150;
+/** The inodes that a mount caches, and those that it is about to evict. */
+const LEASES_MAX = 70_000;
+const FILES = 2_000;
+
+afterAll(cleanUp);
+
+const peakMib = ({ pid }: TestMount): number => Number(/VmHWM:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) >> 10;
+
+test.each([10, 100])(
+  "a mount that has walked %d projects stays within the documented memory, and a job on it keeps its cache",
+  async (count) => {
+    await using node = await TestNode.start();
+    const projects = Array.from({ length: count }, (_, i) => `p${i}`);
+    await prepareJob(node);
+    await using single = await TestMount.mount(node);
+    const alone = await jobRequests(single);
+    await createProjects(node, projects);
+    const writer = await TestMount.mount(node, { namespace: "all" });
+    for (const name of projects) await fill(join(writer.path, name, "files"), FILES);
+    const writerMib = peakMib(writer);
+    console.log(`${count} projects: ${writerMib} MiB to write`);
+    await writer.unmount();
+
+    await using login = await TestMount.mount(node, { namespace: "all" });
+    for (const name of projects) expect(await walk(join(login.path, name))).toBe(FILES);
+    const requests = await jobRequests(login, join(login.path, "default"));
+    console.log(`${count} projects: ${peakMib(login)} MiB to walk; ${requests} requests, and ${alone} alone`);
+    expect(requests).toBeLessThanOrEqual(2 * alone);
+    expect(await leaseCount(node)).toBeLessThan(LEASES_MAX);
+    expect(Math.max(writerMib, peakMib(login))).toBeLessThan(MEMORY_MIB);
+  },
+  TIMEOUT_MS,
+);
