@@ -18,6 +18,7 @@ import type { Protection } from "#node/recovery/protection.ts";
 import { serverProblems, type ViewedServers } from "#node/serving/child-servers/server-view.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
 import type { Usage } from "#node/space/space-account.ts";
+import { READ_AT_ONCE_MAX } from "#node/space/tenant-usage.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { GrantCounts } from "./grant-counts.ts";
@@ -29,8 +30,6 @@ const TENANTS_MAX = 100;
 export const OTHERS = "(others)";
 /** A disk above this fill level is reported, because writes are about to be refused. */
 const FULL_PART = 0.95;
-/** The first read of a shard can block the node for a few milliseconds. A tenant with more unread ones is counted in the background. */
-const READ_AT_ONCE_MAX = 16;
 
 export interface ViewedNode {
   readonly version: string;

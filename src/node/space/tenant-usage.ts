@@ -4,6 +4,7 @@
  *
  * Each write under a tenant's quota asks for the sum, so only the shards that were used since the last sum are read again.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { EngineShard } from "#node/metadata/engine.ts";
@@ -12,6 +13,8 @@ import type { Usage } from "./space-account.ts";
 
 /** An unreadable shard is left alone for this long, because each write asks for the usage. */
 const RETRY_MS = 30_000;
+/** The first read of a shard can block the node for a few milliseconds, so one turn of the event loop has at most so many. */
+export const READ_AT_ONCE_MAX = 16;
 
 /** Called for a shard with chunks of unknown size. null: go on without them. */
 type AwaitSizes = (shard: EngineShard) => Promise<void> | null;
@@ -56,7 +59,11 @@ export class TenantUsage {
 
   /** Synchronous once all shards were read and have their sizes. @throws NodeError */
   sum(awaitSizes: AwaitSizes): MaybePromise<Usage> {
+    let unread = 0;
     for (const [shard, counted] of this.#stale) {
+      // The scheduler cannot interrupt the request that asks.
+      if (shard.isAtRest && counted.retryAtMs === 0 && shard.totals() === null && ++unread > READ_AT_ONCE_MAX)
+        return nextTurn().then(() => this.sum(awaitSizes));
       const wait = this.#reading ?? this.#update(shard, counted, awaitSizes);
       if (wait !== null) return wait.then(() => this.sum(awaitSizes));
     }

@@ -10,6 +10,7 @@ import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { nodeMetrics } from "#node/monitoring/node-metrics.ts";
 import { statusOf } from "#node/monitoring/node-view.ts";
 import type { LimitsChange } from "#node/space/limits.ts";
+import { READ_AT_ONCE_MAX } from "#node/space/tenant-usage.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { NamespaceSet } from "./namespace-set.ts";
 
@@ -92,9 +93,12 @@ describe.each([3, 30])("with %i idle namespaces and a tenant's quota", (count) =
   });
   afterAll(() => node.stop());
 
-  test("[NODE-14] the first reports after a start have all figures, and open no namespace", async () => {
+  test("[NODE-14] the first reports after a start have all figures, take turns, and open no namespace", async () => {
     const opened = jest.spyOn(OpenShards.prototype, "added");
     const client = await node.client("t");
+    const tenant = await node.node.tenant("t");
+    void node.node.scheduler.tenantQueue("t").namespaces.common.run(() => tenant.usage());
+    expect(tenant.namespaces().filter(({ shard }) => shard.totals() !== null).length).toBeLessThanOrEqual(READ_AT_ONCE_MAX);
     await nodeMetrics(node.node.view);
     expect(await usedBy(client)).toEqual({ inodes: count, bytes: count * RECORD_BYTES, namespaces: count + 1 });
     expect((await client.call("snapshotUsage", {})).response).toEqual({ bytes: 0, namespaces: [] });
