@@ -86,8 +86,8 @@ test("[STAGE-6] a cancelled or timed-out run keeps its data, and the next run fe
     mount.path,
   ]);
   const [pool = ""] = poolsIn(join(mount.logFile, "../cache"));
-  await expect(stage(pool, "/set", 0.15)).rejects.toThrow(
-    "/set: not staged within 0.15 s; the data fetched so far is kept for the next attempt",
+  await expect(stage(pool, "/set", 0.05)).rejects.toThrow(
+    "/set: not staged within 0.05 s; the data fetched so far is kept for the next attempt",
   );
   expect((await controlOf(pool).stats()).datasets).toMatchObject([{ path: "/set", state: "incomplete" }]);
   // The time limit may pass before the first image is whole. Leaving the loop cancels this run.
