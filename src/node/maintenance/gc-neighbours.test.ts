@@ -56,7 +56,6 @@ describe.each([6, 60])("with %d idle namespaces", (count) => {
   afterAll(() => node.stop());
 
   test("after a restart, the namespaces are indexed without being opened", async () => {
-    await tenant.chunkIndex.refresh();
     const located = await Array.fromAsync(tenant.chunkIndex.locate([idOf(2)]), ({ shard }) => shard === tenant.namespace("p2").shard);
     expect([located, openNames().filter((name) => name !== "default")]).toEqual([[true], []]);
   });

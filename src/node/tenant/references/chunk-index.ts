@@ -43,6 +43,8 @@ export interface Located {
 interface Scan {
   /** The last id that was read. */
   after: Uint8Array;
+  /** Resolves when the first page has been read, or has failed. */
+  begun?: Promise<unknown>;
   /** Never rejects. */
   ended?: Promise<void>;
 }
@@ -127,6 +129,8 @@ export class ChunkIndex {
 
   /** Yields each shard that may have a row for one of the chunks. Commits that are applied meanwhile may be left out. */
   async *locate(ids: readonly Uint8Array[]): AsyncGenerator<Located> {
+    // The first page completes a small shard, and costs much less than opening it for the lookup.
+    for (const member of [...this.#unindexed]) await this.#startScan(member)?.begun;
     const found = new Map<Member, Uint8Array[]>();
     const unindexed = new Set<Member>();
     for (const step of batchesOf(ids, STEP_CHUNKS)) {
@@ -136,10 +140,7 @@ export class ChunkIndex {
       for (const id of step) for (const member of this.#indexedWith(id)) found.getOrInsertComputed(member, () => []).push(id);
     }
     for (const [member, own] of found) if (!unindexed.has(member)) yield { shard: member.shard, ids: own };
-    for (const member of unindexed) {
-      void this.#startScan(member);
-      yield { shard: member.shard, ids };
-    }
+    for (const { shard } of unindexed) yield { shard, ids };
   }
 
   /**
@@ -176,14 +177,14 @@ export class ChunkIndex {
     if (this.#members.size < 2) return;
     const members = [...this.#untried];
     this.#untried.clear();
-    for (const member of members) await this.#startScan(member);
+    for (const member of members) await this.#startScan(member)?.ended;
   }
 
   /** Drops the entries of deleted chunks, and indexes all readable shards. It opens no indexed shard that is unchanged. Never rejects. */
   refresh(): Promise<void> {
     return this.#refreshes.run(async () => {
       if (this.#staleSlots.size > 0) await this.#purge();
-      for (const member of [...this.#unindexed]) await this.#startScan(member);
+      for (const member of [...this.#unindexed]) await this.#startScan(member)?.ended;
     });
   }
 
@@ -226,22 +227,24 @@ export class ChunkIndex {
     this.#staleSlots.add(member.slot);
   }
 
-  /** Returns the end of the shard's scan, which it starts if none is running or completed. */
-  #startScan(member: Member): Promise<void> | undefined {
-    if (member.scan !== null) return member.scan.ended;
+  /** Starts the shard's scan, unless one is running or completed. null: the shard stays unindexed for now. */
+  #startScan(member: Member): Scan | null {
+    if (member.scan !== null) return member.scan;
     const isNeeded = !this.#isClosed && this.#members.size > 1 && this.#unindexed.has(member);
-    if (!isNeeded || this.#purgedSlots.has(member.slot) || this.#budget.entriesLeft <= 0) return undefined;
+    if (!isNeeded || this.#purgedSlots.has(member.slot) || this.#budget.entriesLeft <= 0) return null;
     const scan: Scan = { after: new Uint8Array() };
     member.scan = scan;
     // Lookups keep asking an unreadable shard, and report its error.
     scan.ended = this.#runScan(member, scan).catch(() => {
       if (member.scan === scan) this.#dropScan(member);
     });
-    return scan.ended;
+    return scan;
   }
 
   async #runScan(member: Member, scan: Scan): Promise<void> {
-    if (!(await this.#scanPage(member, scan))) return;
+    const firstPage = this.#scanPage(member, scan);
+    scan.begun = firstPage.catch(() => undefined);
+    if (!(await firstPage)) return;
     await this.#longScans.run(async () => {
       while (await this.#scanPage(member, scan));
     });
