@@ -271,7 +271,7 @@ class Side:
     def op_fallocate(self, slot, mode, offset, length):
         check(libc.fallocate(self.fd(slot), mode, offset, length))
         if self.is_local and mode & PUNCH_HOLE and offset >= (size := os.fstat(self.fd(slot)).st_size):
-            # Any fallocate updates the times and clears set-id bits. Before Linux 6.15, ext4 forgot that for a hole beyond the end.
+            # Any fallocate updates the times and clears set-id bits. The ext4 of older kernels forgets that for a hole beyond the end.
             os.ftruncate(self.fd(slot), size)
         return self.op_fstat(slot)
 
