@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueNode } from "#common/pki/certificates.ts";
@@ -12,6 +12,7 @@ import { GarbageCollector } from "#node/maintenance/gc.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
+import { SqliteEngine } from "./metadata/sqlite/engine.ts";
 
 const NS = "default";
 const WANT = { lease: true, region0MaxBytes: 0 };
@@ -66,9 +67,19 @@ describe("operations", () => {
     await client.call("chunkPut", { id: chunkId(1) }, { body: [sealed(100)] });
     await commit(client, { puts: [put(regionKey(5, 0), "x", 0, [chunkId(1)])] });
     const tenant = await node.node.tenant("acme");
-    for (const move of [() => tenant.retireNamespace(NS, 60), () => tenant.reviveNamespace(NS)]) {
+    for (const [method, move] of Object.entries({
+      retire: () => tenant.retireNamespace(NS, 60),
+      revive: () => tenant.reviveNamespace(NS),
+    })) {
+      const begun = Promise.withResolvers<void>();
+      const original = SqliteEngine.prototype[method];
+      using _spy = spyOn(SqliteEngine.prototype, method).mockImplementation(function (...args) {
+        begun.resolve();
+        return original.apply(this, args);
+      });
       const moved = move();
-      while (tenant.names().length + tenant.retired().length > 0) await Promise.resolve();
+      await begun.promise;
+      expect([tenant.names(), tenant.retired()]).toEqual([[], []]);
       expect((await tenant.references([chunkId(1)], 0)).referenced.size).toBe(1);
       await moved;
     }
