@@ -1,6 +1,6 @@
 /** Starts pool-process.ts, and inspects the remains of its pools. */
 import { afterAll } from "bun:test";
-import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
+import { chmodSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SEED } from "#test/random/settings.ts";
@@ -8,6 +8,8 @@ import { MARKER } from "./pool-process.ts";
 
 // A test starts up to a hundred processes, and a bundle loads much faster than its modules, most of all under strace.
 const outdir = mkdtempSync(join(tmpdir(), "kiseki-test-bundle-"));
+// Some tests run the bundle as another user.
+chmodSync(outdir, 0o755);
 afterAll(() => rmSync(outdir, { recursive: true }));
 await Bun.build({ entrypoints: [join(import.meta.dir, "pool-process.ts")], target: "bun", outdir });
 const SCRIPT = join(outdir, "pool-process.js");
