@@ -18,14 +18,19 @@ let large: number;
 beforeAll(async () => {
   node = await TestNode.start();
   [mount, other] = await TestFilesystem.pair(node);
-  large = (await other.fs.mkdir(caller(), ROOT, "large", 0o755)).ino;
-  for (let i = 0; i < FILES; i++) await other.fs.mknod(caller(), large, `f${(i * 1_237) % FILES}`, FileType.REGULAR | 0o644, 0);
-  await other.fs.syncAll();
+  large = await createLarge("large");
 }, 60_000);
 afterAll(async () => {
   await Promise.all([mount.end(), other.end()]);
   await node.stop();
 });
+
+async function createLarge(name: string): Promise<number> {
+  const { ino } = await other.fs.mkdir(caller(), ROOT, name, 0o755);
+  for (let i = 0; i < FILES; i++) await other.fs.mknod(caller(), ino, `f${(i * 1_237) % FILES}`, FileType.REGULAR | 0o644, 0);
+  await other.fs.syncAll();
+  return ino;
+}
 
 /** Reads 25 entries at a time, as many as the kernel may take with their attributes. */
 async function list(directory: number): Promise<Listed[]> {
@@ -107,8 +112,10 @@ async function removeCold(name: string, listTop: typeof list): Promise<string[]>
   return mount.requests;
 }
 
-test("rm -r of the large directory takes one request for 30 files", async () => {
-  const requests = await removeCold("large", async () => (await listAndEvict()).sort((a, b) => a.ino - b.ino));
+test("rm -r of a large directory takes one request for 30 files", async () => {
+  // Both mounts have contended for the first directory, so the node grants no write-behind in it for some seconds.
+  await createLarge("unshared");
+  const requests = await removeCold("unshared", async (ino) => (await listAndEvict(ino)).sort((a, b) => a.ino - b.ino));
   expect(requests.length).toBeLessThan(FILES / 30);
 }, 60_000);
 
