@@ -113,11 +113,11 @@ describe("a faulty network path to S3", () => {
 });
 
 describe("a faulty network path to RADOS", () => {
-  /** Ceph's own fault injection: one in 500 socket calls resets the connection, and one in 200 responses is up to 0.1 s late. */
+  /** Ceph's own fault injection: one in 500 socket calls resets the connection, and one in 20 responses is up to 0.1 s late. */
   const FAULTS = [
     "ms inject socket failures = 500",
     "ms inject delay type = osd",
-    "ms inject delay probability = 0.005",
+    "ms inject delay probability = 0.05",
     "ms inject delay max = 0.1",
     "debug ms = 1",
   ];
@@ -135,9 +135,16 @@ describe("a faulty network path to RADOS", () => {
     const tenant = `${stores++}`;
     return { open: () => new ObjectChunkStores(place, null).of(tenant), destroy: () => {} };
   });
-  test("every kind of fault was injected", () => {
-    const logged = readFileSync(log, "utf8");
-    expect(["injecting socket failure", "will delay"].filter((harm) => !logged.includes(harm))).toEqual([]);
+  // Ceph chooses its faults at random, so the tests above may have missed one kind.
+  test("chunks are stored and read intact until every kind of fault has been injected", async () => {
+    const store = new ObjectChunkStores(place, null).of("until-injected");
+    await until(async () => {
+      const id = randomBytes(32);
+      await store.put(id, body);
+      expect(Buffer.compare((await store.get(id, 0, body.length)).bytes, body)).toBe(0);
+      const logged = readFileSync(log, "utf8");
+      return ["injecting socket failure", "will delay"].every((fault) => logged.includes(fault));
+    }, "a reset and a delay");
   });
 });
 
