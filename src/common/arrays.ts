@@ -17,3 +17,14 @@ export function minOf(values: Iterable<number>): number {
   for (const value of values) min = Math.min(min, value);
   return min;
 }
+
+/** A binary search. `isBefore` must hold for all indexes up to some point; this returns the first other index, or else `length`. */
+export function partitionPoint(length: number, isBefore: (index: number) => boolean): number {
+  let [low, high] = [0, length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (isBefore(middle)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}

@@ -1,5 +1,7 @@
 /** The names of a directory of any size, in 8 bytes each. It holds their hashes, so it can be wrong only by claiming to have a name. */
+
 import type { Name } from "#client/fs/posix/vfs.ts";
+import { partitionPoint } from "#common/arrays.ts";
 
 const INITIAL_CAPACITY = 16;
 
@@ -29,13 +31,7 @@ export class NameSet {
   #hasHash(hash: bigint): boolean {
     if (!this.#isSorted) this.#hashes.subarray(0, this.#count).sort();
     this.#isSorted = true;
-    for (let low = 0, high = this.#count; low < high; ) {
-      const middle = (low + high) >>> 1;
-      const found = this.#hashes[middle] as bigint;
-      if (found === hash) return true;
-      if (found < hash) low = middle + 1;
-      else high = middle;
-    }
-    return false;
+    const at = partitionPoint(this.#count, (i) => (this.#hashes[i] as bigint) < hash);
+    return at < this.#count && this.#hashes[at] === hash;
   }
 }

@@ -3,6 +3,7 @@
  * fits in memory is read from a snapshot taken at the start, a larger one page by page.
  */
 
+import { partitionPoint } from "#common/arrays.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { DIRECTORY_ENTRIES_MAX } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -125,7 +126,7 @@ export class DirectoryReader {
     const loaded = staged?.inode(number) ?? null;
     if (loaded !== null) return this.#namespace.uncached(loaded);
     const inode = this.#namespace.peek(number);
-    // The size of an open file that other mounts change needs KernelFile.beforeAttributes.
+    // The size of an open file that other mounts change must reach the kernel by the rules of fuse/size/kernel-sizes.ts.
     if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.bounds != null)) return null;
     return this.#namespace.isUsable(inode) ? inode : null;
   }
@@ -146,12 +147,5 @@ function isUsedUp(page: Page, after: number): boolean {
 
 /** Index of the first item with a cookie above `after`. */
 export function firstAfter(items: readonly ListedEntry[], after: number): number {
-  let low = 0;
-  let high = items.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if ((items[middle] as ListedEntry).cookie > after) high = middle;
-    else low = middle + 1;
-  }
-  return low;
+  return partitionPoint(items.length, (i) => (items[i] as ListedEntry).cookie <= after);
 }

@@ -2,7 +2,9 @@
  * The names and inode numbers that readdir has returned for a large directory, in a tenth of the memory of cached entries. They only predict
  * which entries an application uses next, so they need no lease and may be outdated.
  */
+
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { partitionPoint } from "#common/arrays.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { ListedEntry } from "../shard/staged-tree.ts";
 
@@ -103,13 +105,7 @@ export class SortedNames {
   /** The first position whose record is not before the wanted one. */
   #search(order: SortOrder, isBefore: (at: number) => boolean): number {
     const offsets = this.#orders[order];
-    let low = 0;
-    for (let high = offsets.length; low < high; ) {
-      const middle = (low + high) >>> 1;
-      if (isBefore(offsets[middle] as number)) low = middle + 1;
-      else high = middle;
-    }
-    return low;
+    return partitionPoint(offsets.length, (i) => isBefore(offsets[i] as number));
   }
 }
 

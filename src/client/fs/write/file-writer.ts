@@ -54,7 +54,7 @@ const EARLY_UPLOADS_MAX = 3;
 /** When buffers are full, this part of the dirty files is flushed, so that one sort serves many writes. */
 const RELIEF_PART = 1 / 8;
 /**
- * With this many dirty files, a garbage collection is forced periodically. A flush leaves about 15 KiB: see ../inodes/inode-table.ts.
+ * With this many dirty files, a garbage collection is forced periodically. A flush leaves about 15 KiB: see ../inodes/inode-budget.ts.
  */
 const MANY_FILES = 256;
 const FLUSHES_BEFORE_COLLECTING = 4_096;

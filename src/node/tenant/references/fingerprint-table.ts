@@ -4,6 +4,7 @@
  *
  * An id's first byte selects a part. A part is a sorted list of entries, in blocks, so that an insertion moves few of them.
  */
+import { partitionPoint } from "#common/arrays.ts";
 
 /** Slots are below this number. */
 const SLOTS = 2 ** 16;
@@ -15,19 +16,9 @@ const BLOCK_ENTRIES_MAX = 512;
 /** Sorted, and never empty. */
 type Block = number[];
 
-/** The first index below `length` whose value is at least `entry`, or else `length`. */
-function firstAtLeast(entry: number, length: number, valueAt: (index: number) => number): number {
-  let [low, high] = [0, length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (valueAt(middle) < entry) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
-
-const findBlock = (blocks: readonly Block[], entry: number): number => firstAtLeast(entry, blocks.length, (i) => blocks[i]?.at(-1) ?? 0);
-const findEntry = (block: Block, entry: number): number => firstAtLeast(entry, block.length, (i) => block[i] ?? 0);
+const findBlock = (blocks: readonly Block[], entry: number): number =>
+  partitionPoint(blocks.length, (i) => (blocks[i]?.at(-1) ?? 0) < entry);
+const findEntry = (block: Block, entry: number): number => partitionPoint(block.length, (i) => (block[i] ?? 0) < entry);
 
 export class FingerprintTable {
   /** Clients choose the ids, and must not be able to predict their fingerprints. */
