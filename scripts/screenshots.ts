@@ -63,7 +63,7 @@ async function pictureSingleNode(): Promise<void> {
 async function pictureFailover(): Promise<void> {
   const ports = new Map<string, number>();
   for (const name of ["a", "b", "c"]) ports.set(name, await freePort());
-  const cluster = await TestCluster.start({ serve: (name) => ["--http", String(ports.get(name))] });
+  const cluster = await TestCluster.start({ etcd: { members: 3 }, serve: (name) => ["--http", String(ports.get(name))] });
   const mount = await mountWithDataset(cluster, await freePort());
   await cluster.node(await cluster.owner(TENANT)).kill();
   await shell('touch "$1/failover" && sync "$1"', mount.path);

@@ -39,7 +39,7 @@ export class Site {
 
   /** More than one node form a cluster. A single node keeps its chunks on its disk. */
   static async start(nodes: number): Promise<Site> {
-    const etcd = nodes > 1 ? await TestEtcd.start({ certificateDays: ETCD_CERTIFICATE_DAYS }) : null;
+    const etcd = nodes > 1 ? await TestEtcd.start({ members: 3, certificateDays: ETCD_CERTIFICATE_DAYS }) : null;
     const site = new Site(etcd, (await runOk("faketime", ["now", "printenv", "LD_PRELOAD"])).trim());
     const options = ["--lease", LEASE, "--chunks", site.#store, "--out", site.#clusterFile];
     if (etcd !== null) await site.#untilOk("cluster", "init", ...etcd.options, ...options);

@@ -62,6 +62,7 @@ afterAll(cleanUp);
 /** Chunk caches are off, so all reads come from Ceph. */
 async function startCluster({ settings, s3Environment: env }: TestCeph): Promise<TestCluster> {
   const cluster = await TestCluster.start({
+    etcd: { members: 3 },
     init: ["--chunks", `s3://${settings.S3_BUCKET}`, "--s3-endpoint", settings.S3_ENDPOINT],
     serve: () => ["--chunk-cache-max", "0"],
     env,

@@ -21,7 +21,7 @@ test(
   async () => {
     console.log(howToRepeat("cluster-power"));
     const disk = await FailingDisk.create(DISK);
-    const cluster = await TestCluster.start({ etcd: { syncs: true, directory: disk.path } });
+    const cluster = await TestCluster.start({ etcd: { members: 3, syncs: true, directory: disk.path } });
     const mount = await TestMount.mount(cluster);
     const journal = join(tempDirectory("journal-"), "writer");
     const writer = new Driver("crasher.py");

@@ -19,7 +19,7 @@ let cluster: TestCluster;
 
 beforeAll(async () => {
   // A node that stalls for 2 s keeps this lease, so only the tests cause failovers.
-  cluster = await TestCluster.start({ init: ["--lease", "3s"] });
+  cluster = await TestCluster.start({ etcd: { members: 3 }, init: ["--lease", "3s"] });
 }, TIMEOUT_MS);
 afterAll(cleanUp);
 

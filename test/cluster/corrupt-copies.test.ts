@@ -1,5 +1,5 @@
 /** A corrupt copy of the metadata costs no reader its data while another node's is intact, and is replaced from that one. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +10,7 @@ import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../suppor
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const FOUND = "a metadata record fails its checksum";
 const REPLACED = "this node has a new copy of the namespace";
@@ -81,7 +81,6 @@ test("[SNAP-5, CHECK-2, CLUSTER-9] a corrupt replica is found by a reader, by --
   await using fresh = await TestMount.mount(cluster);
   expect([await sh(old, "cat d/f"), await sh(fresh, "wc -l < e/log; cat d/f")]).toEqual([OLD, `${written}\n${NEW}`]);
   await Promise.all([mount, old, fresh].map((each) => each.unmount()));
-  await cluster.kill();
 });
 
 test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an intact replica, and the read succeeds", async () => {
@@ -101,7 +100,6 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
   await cluster.untilHealthy();
   expect(await verify(cluster)).toMatchObject({ status: 0 });
   await mount.unmount();
-  await cluster.kill();
 });
 
 test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact, and both fail the status until the file is deleted", async () => {
@@ -131,7 +129,6 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await mount.unmount();
   await cluster.untilHealthy();
   expect(await verify(cluster)).toMatchObject({ status: 0 });
-  await cluster.kill();
 });
 
 test("[TRUST-9] a node with a database that does not open serves the other namespaces, until an intact replica returns", async () => {

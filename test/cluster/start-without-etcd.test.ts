@@ -1,5 +1,5 @@
 /** A node starts although etcd is away, whichever of its requests meets the outage. */
-import { afterAll, expect, spyOn, test } from "bun:test";
+import { afterEach, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { makeCa } from "#common/pki/certificates.ts";
@@ -13,7 +13,7 @@ import { DEADLINE_MS, until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
 import { Members, NODES } from "./members.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 /** The client itself repeats a read once. */
 const LOST_RESPONSES = 2;

@@ -1,12 +1,12 @@
 /** Staging resumes where it stopped after kill -9 at any moment, an interrupt by the user, or its time limit. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { controlOf, poolsIn, stage } from "../support/mount/staging.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const FILES = 60;
 const KILLS = 8;

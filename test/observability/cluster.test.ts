@@ -33,7 +33,7 @@ async function checkedMetrics(name: string): Promise<string> {
 
 beforeAll(async () => {
   for (const name of ["a", "b", "c", "mount"]) ports.set(name, await freePort());
-  cluster = await TestCluster.start({ serve: (name) => ["--http", String(ports.get(name)), "--chunk-servers", "1"] });
+  cluster = await TestCluster.start({ etcd: { members: 3 }, serve: (name) => ["--http", String(ports.get(name)), "--chunk-servers", "1"] });
   mount = await TestMount.mount(cluster, { args: ["-o", `http=${ports.get("mount")}`] });
   await write();
   await cluster.untilHealthy();

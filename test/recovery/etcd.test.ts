@@ -2,7 +2,7 @@
  * A cluster whose etcd or node disks are lost, restored or copied deletes nothing, and comes back by the procedures of
  * docs/operate/RECOVERY.md.
  */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { grantName, grantPath } from "#common/pki/stored-grant.ts";
@@ -16,7 +16,7 @@ import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { grantsOf, issueGrant } from "../support/node/grants.ts";
 import { copyOf, inMount, LoneEtcd, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "./site.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const WENT_BACK = refused("etcd has lost the cluster's metadata or was rolled back");
 const STORE_IN_USE = refused("is in use by newer or other metadata");

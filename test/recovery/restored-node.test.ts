@@ -3,14 +3,14 @@
  * it knew.
  */
 
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountImage } from "../support/node/disk.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 /** Mounts wait out an outage shorter than this. */
 const REFUSED_TIMEOUT_MS = 15_000;

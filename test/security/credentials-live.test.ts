@@ -1,6 +1,6 @@
 /** The life cycle of credentials: renewal, revocation, adding and removing a passphrase, and the node's renewal of its own certificate. */
 
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { chmodSync, copyFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,7 +8,7 @@ import { issueNode, issueTenant } from "#common/pki/certificates.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const DAY_MS = 86_400_000;
 

@@ -1,5 +1,5 @@
 /** A store that executes a deletion long after the node has given it up, or refuses it. Real nodes, mounts and etcd. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { copyOf, inMount, newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
@@ -7,7 +7,7 @@ import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harn
 import { s3Error } from "../support/stores/memory-bucket.ts";
 import { deletesChunks, NO_RESPONSE, SCRIPTED_CHUNKS, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 Object.assign(process.env, SCRIPTED_KEYS);
 
 const CONTENT = "seq 30000";

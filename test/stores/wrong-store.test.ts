@@ -1,6 +1,6 @@
 /** A store that is gone, replaced or contested. Real nodes, mounts and etcd. */
 
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { copyOf, inMount, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "../recovery/site.ts";
@@ -10,7 +10,7 @@ import { connect, identityIn, outcomeOf } from "../support/node/modified-client.
 import { chunkOfKey, MemoryBucket } from "../support/stores/memory-bucket.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 Object.assign(process.env, SCRIPTED_KEYS);
 
 const [STORED, NEW] = [1, 2].map((byte) => new Uint8Array(32).fill(byte));

@@ -1,6 +1,6 @@
 /** kiseki migrate: the state of an unmigrated tenant, corrupt data, and kills of either side. test/upgrade/stored-formats.test.ts has the plain case. */
 import { Database } from "bun:sqlite";
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, watch, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
@@ -10,7 +10,7 @@ import { releaseBinary } from "../support/releases.ts";
 
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
 setDefaultTimeout(IS_LONG ? 3_600_000 : 900_000);
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const FORMAT_1_BINARY = await releaseBinary("c722b16");
 const FORMAT_3_BINARY = await releaseBinary("49f8500");

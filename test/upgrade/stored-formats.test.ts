@@ -3,7 +3,7 @@
  * the archives.
  */
 
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
@@ -14,7 +14,7 @@ import { scrape } from "../support/monitoring/metrics.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const FORMAT_1_BINARY = await releaseBinary("c722b16");
 const FORMAT_3_BINARY = await releaseBinary("49f8500");

@@ -1,11 +1,11 @@
 /** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.6.0 stored, and the many grants of later formats, on a single node and in a cluster. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const startNode = async (fixture: Fixture): Promise<string> => (await TestNode.start({ dataDir: fixture.path("data") })).addr;
 const startCluster = (fixture: Fixture): Promise<string> => fixture.startCluster();

@@ -105,7 +105,7 @@ export async function benchCluster(): Promise<string> {
   const node = await TestNode.start();
   const alone = await measure(program, node, async () => ({ node: [node.pid] }));
   await node.stop();
-  const cluster = await TestCluster.start({ etcd: { syncs: true } });
+  const cluster = await TestCluster.start({ etcd: { members: 3, syncs: true } });
   const together = await measure(program, cluster, async () => {
     const owner = await cluster.owner();
     const members = (await cluster.status())?.etcd ?? [];

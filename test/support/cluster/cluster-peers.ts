@@ -30,7 +30,7 @@ export class ClusterPeers {
    * and starts with the nodes.
    */
   static async create(disk?: string): Promise<ClusterPeers> {
-    const etcd = await TestEtcd.start(disk === undefined ? {} : { syncs: true, directory: disk });
+    const etcd = await TestEtcd.start(disk === undefined ? {} : { members: 3, syncs: true, directory: disk });
     const directory = disk ?? tempDirectory("cluster-");
     const peers = new ClusterPeers(directory, etcd, disk === undefined ? [] : etcd.urls);
     for (const name of ["b", "c"]) peers.#addrs.set(name, `127.0.0.1:${await freePort()}`);

@@ -53,7 +53,7 @@ export class SixNodes {
     const cluster = await TestCluster.start({
       names: NAMES,
       hosts: NAMES.map((name) => network.host(name)),
-      etcd: { hosts: [0, 1, 2].map(() => network.host("etcd")) },
+      etcd: { hosts: [network.host("etcd")] },
       // A failover on a busy machine would move the owner's share to another host.
       init: ["--lease", "30s"],
       serve: () => ["--transports", "tcp-direct", ...serve],

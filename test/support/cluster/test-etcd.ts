@@ -1,5 +1,5 @@
 // @needs etcd, etcdctl
-/** Three etcd members, each in its own process, with the shortest timeouts that one machine allows. Clients need a certificate. */
+/** An etcd of one or three members, with the shortest timeouts that one machine allows. Clients need a certificate. */
 
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -12,6 +12,8 @@ import type { TestHost } from "./test-network.ts";
 const MEMBERS = ["x", "y", "z"] as const;
 
 export interface TestEtcdOptions {
+  /** Default: one on each of `hosts`, or else 1. A test needs three only if it treats them differently. */
+  members?: 1 | 3;
   /** Whether etcd fsyncs its writes. That is slow, and matters only for a power loss. Default: false. */
   syncs?: boolean;
   /** The hosts of the members. Default: all on this host. */
@@ -36,7 +38,7 @@ export class TestEtcd {
   }
 
   static async start(options: TestEtcdOptions = {}): Promise<TestEtcd> {
-    const etcd = new TestEtcd(await freePorts(2 * MEMBERS.length), options);
+    const etcd = new TestEtcd(await freePorts(2 * (options.members ?? options.hosts?.length ?? 1)), options);
     const endNow = (): void => {
       for (const child of etcd.#processes.values()) child.kill("SIGKILL");
     };
@@ -78,8 +80,12 @@ export class TestEtcd {
     return this.#options.hosts?.[index] ?? THIS_HOST;
   }
 
+  get #members(): string[] {
+    return MEMBERS.slice(0, this.#ports.length / 2);
+  }
+
   get urls(): string[] {
-    return MEMBERS.map((_, i) => `https://${this.#host(i).ip}:${this.#ports[2 * i]}`);
+    return this.#members.map((_, i) => `https://${this.#host(i).ip}:${this.#ports[2 * i]}`);
   }
 
   /** Starts a member, or restarts a killed one with its data. */
@@ -93,7 +99,7 @@ export class TestEtcd {
       "advertise-client-urls": url,
       "listen-peer-urls": peer(index),
       "initial-advertise-peer-urls": peer(index),
-      "initial-cluster": MEMBERS.map((name, i) => `${name}=${peer(i)}`).join(","),
+      "initial-cluster": this.#members.map((name, i) => `${name}=${peer(i)}`).join(","),
       "cert-file": this.#pem("cert"),
       "key-file": this.#pem("key"),
       "trusted-ca-file": this.#pem("ca"),
