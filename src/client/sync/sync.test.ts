@@ -9,10 +9,12 @@ import { dirname, join } from "node:path";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { longTest } from "#test/support/long.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { Filter } from "./filter.ts";
 import { parseLocation } from "./location.ts";
+import type { OpenNamespaces } from "./open-locations.ts";
 import { resumableName, uniqueName } from "./partial-names.ts";
 import { Restore } from "./restore.ts";
 import type { SyncOptions } from "./run.ts";
@@ -21,15 +23,21 @@ import { syncTrees } from "./sync.ts";
 import { TestTenant } from "./testing/tenant.ts";
 import type { Directory, File } from "./tree.ts";
 
+/** Runs take turns with these clients, so a run gets the results of the preceding ones from the node, and not from its own memory. */
+const CLIENTS = 4;
+
 const top = fs.mkdtempSync(join(tmpdir(), "sync-"));
 let node: TestNode;
 let tenant: TestTenant;
+const idleClients: OpenNamespaces[] = [];
 let count = 0;
 beforeAll(async () => {
   node = await TestNode.start();
   tenant = await TestTenant.create(node);
+  for (let i = 0; i < CLIENTS; i++) idleClients.push(await tenant.open("kiseki://default"));
 });
 afterAll(async () => {
+  for (const client of idleClients) await client[Symbol.asyncDispose]();
   await node.stop();
   // rmSync fails beyond PATH_MAX.
   Bun.spawnSync(["rm", "-rf", top]);
@@ -49,10 +57,16 @@ function local(files: Record<string, string | Buffer> = {}): string {
 const remote = (): string => `kiseki://default/${count++}`;
 const namesIn = (path: string): string[] => (fs.readdirSync(path, { recursive: true }) as string[]).sort();
 
+/** Flushes, as the end of a command does. */
+async function returnClient(client: OpenNamespaces): Promise<void> {
+  await client.opened.filesystem.syncAll();
+  idleClients.push(client);
+}
+
 /** `prepare` may wrap the calls of the two roots. */
 async function sync(from: string, to: string, options: SyncOptions = {}, prepare?: (source: Directory, destination: Directory) => unknown) {
-  const locations = [from, to].filter((text) => text.startsWith("kiseki:"));
-  await using namespaces = locations.length === 0 ? null : await tenant.open(...locations);
+  await using stack = new AsyncDisposableStack();
+  const namespaces = [from, to].some((text) => text.startsWith("kiseki:")) ? stack.adopt(idleClients.shift(), returnClient) : null;
   const { directory, only } = await openSource(parseEndpoint(from), namespaces);
   using source = directory;
   using destination = await openDestination(parseEndpoint(to), namespaces, { isDryRun: options.dryRun === true, isPrivate: true });
@@ -107,6 +121,14 @@ async function interruptAt(offset: number, from: string, to: string): Promise<vo
   await expect(run).rejects.toThrow("stopped");
 }
 
+/** A run infers a local filesystem's time resolution from the ctimes that it sees, and these few could all end with a zero by chance. */
+function revealNanoseconds(path: string): Promise<void> {
+  return until(() => {
+    fs.chmodSync(path, fs.statSync(path).mode);
+    return fs.statSync(path, { bigint: true }).ctimeNs % 10n !== 0n;
+  });
+}
+
 describe.each([
   ["a local directory", local],
   ["a namespace", remote],
@@ -158,6 +180,7 @@ describe.each([
     };
     rewrite("one", "@-100");
     await sync(from, to);
+    if (place === local) await revealNanoseconds(join(to, "file"));
     rewrite("two", "@-99.999999999");
     expect((await sync(from, to)).changes).toEqual(["copy file"]);
     rewrite("six", "@-99.999999999");
