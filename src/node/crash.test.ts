@@ -1,3 +1,4 @@
+// @needs build
 /** kill -9 of a busy node process. Acknowledged changes survive, the others are complete or absent, and none is applied twice. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -11,9 +12,9 @@ import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { randomSessionId } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { freePort } from "#test/support/free-port.ts";
+import { KISEKI } from "#test/support/resources.ts";
 
 const NS = "default";
-const MAIN = join(import.meta.dir, "../main.ts");
 /** Deltas in flight at any time. */
 const WIDTH = 32;
 const START_WAIT_MS = 15_000;
@@ -40,7 +41,7 @@ afterEach(async () => {
 });
 
 function spawnNode(listen: string) {
-  const child = Bun.spawn([process.execPath, MAIN, "serve", "--data-dir", dataDir, "--listen", listen, "--log-level", "error"], {
+  const child = Bun.spawn([KISEKI, "serve", "--data-dir", dataDir, "--listen", listen, "--log-level", "error"], {
     stdout: "pipe",
     stderr: "inherit",
   });
@@ -61,7 +62,7 @@ async function serve(listen: string) {
 }
 
 async function verify(): Promise<{ exitCode: number; output: string }> {
-  const child = Bun.spawn([process.execPath, MAIN, "serve", "--data-dir", dataDir, "--verify"], { stdout: "pipe", stderr: "pipe" });
+  const child = Bun.spawn([KISEKI, "serve", "--data-dir", dataDir, "--verify"], { stdout: "pipe", stderr: "pipe" });
   const output = await new Response(child.stdout).text();
   return { exitCode: await child.exited, output };
 }
@@ -201,7 +202,7 @@ test("on SIGTERM, requests in flight get their responses", async () => {
 
 test("a second node cannot use the same data directory", async () => {
   const { child } = await serve("127.0.0.1:0");
-  const second = Bun.spawn([process.execPath, MAIN, "serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"], { stderr: "pipe" });
+  const second = Bun.spawn([KISEKI, "serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"], { stderr: "pipe" });
   expect(await new Response(second.stderr).text()).toMatch(/^kiseki: .*in use by another kiseki serve\n$/);
   expect(await second.exited).toBe(1);
   child.kill("SIGTERM");
