@@ -3,6 +3,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { freePort } from "#test/support/free-port.ts";
+import { IS_LONG } from "#test/support/long.ts";
 import type { MemoryRegion } from "../fabric-endpoint.ts";
 import { MappedMemory } from "../libc/memory.ts";
 import { Libfabric } from "./libfabric.ts";
@@ -11,6 +12,12 @@ import { fabricDevices, RdmEndpoint } from "./rdm-endpoint.ts";
 const MIB = 1024 * 1024;
 const TIMEOUT_MS = 4_000;
 const OPERATIONS = 32;
+const REOPENINGS = IS_LONG ? 50 : 10;
+const DROPPED_POLL_MS = 5;
+/** The bytes of `pattern` repeat after this many. */
+const PATTERN_BYTES = 65_536;
+/** Fills the memory that no transfer may change. */
+const UNTOUCHED = 0xee;
 
 const lib = new Libfabric();
 /** test/rdma/libfabric-versions.long.test.ts runs this file on other versions of the library, which have other providers. */
@@ -29,6 +36,8 @@ class Pair {
   readonly buffer: MemoryRegion & { memory: MappedMemory };
   readonly slots: MemoryRegion & { memory: MappedMemory };
   readonly peer: bigint;
+  /** The pause between two polls for completions. */
+  pauseMs = 0;
 
   constructor(provider: string, bytes = 4 * MIB + 64, readsAfterWrite = false) {
     const source = provider === "shm" ? null : "127.0.0.1";
@@ -52,6 +61,7 @@ class Pair {
     const step = () => {
       this.node.poll(onCompletion);
       this.client.poll(() => undefined);
+      if (this.pauseMs > 0) Bun.sleepSync(this.pauseMs);
       if (performance.now() > deadline) throw new Error(`${ended.size} of ${count} operations have ended`);
     };
     for (let operation = 0; operation < count; operation++) while (!start(operation)) step();
@@ -71,15 +81,19 @@ class Pair {
 }
 
 /** shm, and tcp in libfabric 1.11, drop a refused operation without telling the initiator. Only a deadline detects that. */
-function expectRefused(provider: string, write: () => Error | null): void {
-  if (provider === "shm" || lib.version === "1.11") expect(write).toThrow("0 of 1");
-  else expect(write()).not.toBeNull();
+function expectRefused(provider: string, pair: Pair, write: () => Error | null): void {
+  if (provider === "shm" || lib.version === "1.11") {
+    pair.pauseMs = DROPPED_POLL_MS;
+    expect(write).toThrow("0 of 1");
+  } else expect(write()).not.toBeNull();
 }
 
-function pattern(bytes: Uint8Array, seed: number): Uint8Array {
-  for (let i = 0; i < bytes.length; i++) bytes[i] = (i * 31 + seed + (i >> 8)) & 0xff;
-  return bytes;
+function pattern(bytes: Uint8Array, seed: number): void {
+  for (let i = 0; i < PATTERN_BYTES; i++) bytes[i] = (i * 31 + seed + (i >> 8)) & 0xff;
+  for (let filled = PATTERN_BYTES; filled < bytes.length; filled *= 2) bytes.copyWithin(filled, 0, filled);
 }
+
+const isUntouched = (bytes: Uint8Array): boolean => Buffer.alloc(bytes.length, UNTOUCHED).equals(bytes);
 
 for (const provider of PROVIDERS) {
   test(`${provider}: RMA reads and writes of any size and alignment leave adjacent bytes unchanged`, () => {
@@ -96,12 +110,12 @@ for (const provider of PROVIDERS) {
       [4 * MIB, 64],
     ] as const) {
       pattern(buffer.memory.bytes, length);
-      slots.memory.bytes.fill(0xee);
+      slots.memory.bytes.fill(UNTOUCHED);
       expect(pair.write(offset, length)).toBeNull();
       const got = slots.memory.bytes;
       expect(Buffer.compare(got.subarray(offset, offset + length), buffer.memory.bytes.subarray(offset, offset + length))).toBe(0);
-      expect(got.subarray(0, offset).every((byte) => byte === 0xee)).toBeTrue();
-      expect(got.subarray(offset + length).every((byte) => byte === 0xee)).toBeTrue();
+      expect(isUntouched(got.subarray(0, offset))).toBeTrue();
+      expect(isUntouched(got.subarray(offset + length))).toBeTrue();
       pattern(slots.memory.bytes, length + 1);
       buffer.memory.bytes.fill(0);
       expect(pair.read(offset, length)).toBeNull();
@@ -127,10 +141,10 @@ for (const provider of PROVIDERS) {
     ] as const) {
       const pair = new Pair(provider);
       pattern(pair.buffer.memory.bytes, 1);
-      pair.slots.memory.bytes.fill(0xee);
+      pair.slots.memory.bytes.fill(UNTOUCHED);
       const key = wrongKey ? pair.slots.key ^ 0x5555n : pair.slots.key;
-      expectRefused(provider, () => pair.write(0, 65_536, at, key));
-      expect(pair.slots.memory.bytes.every((byte) => byte === 0xee)).toBeTrue();
+      expectRefused(provider, pair, () => pair.write(0, 65_536, at, key));
+      expect(isUntouched(pair.slots.memory.bytes)).toBeTrue();
     }
   }, 60_000);
 
@@ -143,7 +157,7 @@ for (const provider of PROVIDERS) {
     };
     one();
     const before = descriptors();
-    for (let i = 0; i < 50; i++) one();
+    for (let i = 0; i < REOPENINGS; i++) one();
     expect(descriptors()).toBeLessThanOrEqual(before + 1);
   }, 120_000);
 }
@@ -168,7 +182,7 @@ test.each(IP_PROVIDERS)("%s, without delivery completion: a write ends only when
   expect(slots.memory.bytes.subarray(0, 1_001)).toEqual(new Uint8Array(1_001).fill(7, 0, 1_000));
   const all = pair.run(OPERATIONS, (op) => node.write(op, buffer, op, op + 1, peer, slots.base + BigInt(2_000 + 100 * op), slots.key));
   expect([...all.values()]).toEqual(Array(OPERATIONS).fill(null));
-  expectRefused(provider, () => pair.write(0, 1_000, 0, slots.key ^ 1n));
+  expectRefused(provider, pair, () => pair.write(0, 1_000, 0, slots.key ^ 1n));
 });
 
 test("a provider layered over the named one is not mistaken for it", () => {

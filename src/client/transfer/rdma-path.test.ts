@@ -12,6 +12,7 @@ import { MappedMemory } from "#ffi/libc/memory.ts";
 import { RdmaService } from "#node/serving/fabric/rdma-service.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
+import { IS_LONG } from "#test/support/long.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import { FABRIC_ADDRESS as ADDRESS, idOf, Kept, TEST_PROVIDERS as PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
 import type { RdmaSettings } from "./thread-fabric.ts";
@@ -126,7 +127,7 @@ describe.each(PROVIDERS)("%s", (provider) => {
     const descriptors = () => readdirSync("/proc/self/fd").filter((fd) => !isFile(fd)).length;
     const mappings = () => readdirSync("/proc/self/map_files").length;
     // Providers that close endpoints late (settleMs) take 0.1 s for each. tcp-direct has no library that could leak slowly.
-    const count = (fabricProvider(provider)?.settleMs ?? 0) > 0 ? 30 : provider === TCP_DIRECT ? 100 : 1_000;
+    const count = (fabricProvider(provider)?.settleMs ?? 0) > 0 ? 30 : IS_LONG && provider !== TCP_DIRECT ? 1_000 : 100;
     for (let i = 0; i < 3; i++) await once();
     const before = [descriptors(), mappings()] as const;
     for (let i = 0; i < count; i++) await once();
