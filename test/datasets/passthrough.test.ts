@@ -15,12 +15,15 @@ import { cacheDirOf, controlOf, poolOf, poolsIn, stage } from "../support/mount/
 const BYTES = 5_000_003;
 let node: TestNode;
 let other: TestMount;
+/** For the tests that neither end their mount nor corrupt its pool. */
+let shared: TestMount;
 /** Gives each test its own directory. */
 let directories = 0;
 
 beforeAll(async () => {
   node = await TestNode.start();
   other = await TestMount.mount(node);
+  shared = await TestMount.mount(node, { args: PLAINTEXT_POOL });
 });
 afterAll(cleanUp);
 
@@ -81,15 +84,25 @@ interface Staged extends AsyncDisposable {
   readonly sum: string;
 }
 
-async function staged(args = PLAINTEXT_POOL): Promise<Staged> {
+const imagesIn = (pool: string): string[] => readdirSync(join(pool, "files")).filter((name) => !name.endsWith(".crc"));
+
+async function emptySharedPool(): Promise<void> {
+  // A test that has failed may have left the mount frozen.
+  shared.resume();
+  await controlOf(poolOf(shared)).release({ all: true });
+  await until(() => imagesIn(poolOf(shared)).length === 0, "the images to be deleted");
+}
+
+/** Stages a new dataset: in a new mount with these arguments, or else in the shared one. */
+async function staged(args?: string[]): Promise<Staged> {
   const dataset = `/set${++directories}`;
   await sh(`mkdir "$1" && head -c ${BYTES} /dev/urandom > "$1/file"`, other.path + dataset);
-  const mount = await TestMount.mount(node, { args });
+  const mount = args === undefined ? shared : await TestMount.mount(node, { args });
   await stage(poolOf(mount), dataset);
   const [file, there] = [join(mount.path, dataset, "file"), join(other.path, dataset, "file")];
   // A killed client keeps its leases for seconds, and the next test would wait for them.
   const end = (): Promise<void> => (mount.isRunning ? mount.unmount().catch(() => mount.kill()) : mount.kill());
-  return { mount, file, there, dataset, sum: await sumOf(there), [Symbol.asyncDispose]: end };
+  return { mount, file, there, dataset, sum: await sumOf(there), [Symbol.asyncDispose]: mount === shared ? emptySharedPool : end };
 }
 
 test("[PASS-1] a staged file is read without the client, from the disk too", async () => {
@@ -191,8 +204,6 @@ test("[PASS-1] new opens read a restaged file while old descriptors still read t
   await program.end();
 });
 
-const imagesIn = (pool: string): string[] => readdirSync(join(pool, "files")).filter((name) => !name.endsWith(".crc"));
-
 test("[PASS-4] a released file stays on the disk until its last mapping or descriptor is closed", async () => {
   await using set = await staged();
   const pool = poolOf(set.mount);
@@ -213,7 +224,7 @@ test("[PASS-4] a released file stays on the disk until its last mapping or descr
 
 test("[PASS-1, PASS-4] readers keep their snapshot when the client is killed or terminated, and scrub waits for them", async () => {
   for (const signal of ["SIGKILL", "SIGTERM"] as const) {
-    await using set = await staged();
+    await using set = await staged(PLAINTEXT_POOL);
     const cacheDir = cacheDirOf(set.mount);
     const program = new Program();
     await program.do(`open a ${set.file} O_RDONLY`);
@@ -235,7 +246,7 @@ test("[PASS-1, PASS-4] readers keep their snapshot when the client is killed or 
 });
 
 test("[PASS-4, OUTAGE-6] a scrub in a sandbox's mount namespace detaches a dead mount from the host, and wipes its staged files", async () => {
-  await using set = await staged();
+  await using set = await staged(PLAINTEXT_POOL);
   const cacheDir = cacheDirOf(set.mount);
   const program = new Program();
   await program.do(`open a ${set.file} O_RDONLY`);
@@ -279,7 +290,7 @@ test.each([
   ["swapped", `head -c ${BYTES} /dev/zero > "$1.new"; touch -r "$1" "$1.new"; mv "$1.new" "$1"`],
   ["deleted", 'rm "$1"'],
 ])("[CACHE-5, PASS-6] an image that was %s is not passed through until it is restaged", async (_, damage) => {
-  await using set = await staged();
+  await using set = await staged(PLAINTEXT_POOL);
   const program = new Program();
   // Later opens must not join this one.
   await program.do(`open earlier ${set.file} O_RDONLY`);

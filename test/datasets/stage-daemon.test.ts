@@ -9,6 +9,9 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheDirOf, controlOf, poolsIn } from "../support/mount/staging.ts";
 
+/** The datasets, with their sizes as the command prints them. /slow takes long enough for an interrupt or a progress report. */
+const SIZES = { "/data": "5.1 MiB", "/slow": "57.2 MiB" };
+
 let node: TestNode;
 let logFile: string;
 /** sha256 of /data/large. */
@@ -20,7 +23,8 @@ beforeAll(async () => {
   await using mount = await TestMount.mount(node);
   await runOk("sh", [
     "-ec",
-    'mkdir -p "$1/data/sub" "$1/other"; cd "$1/data"; head -c 60000000 /dev/urandom > large; for i in $(seq 100); do echo $i > sub/$i; done; echo x > ../other/x',
+    `cd "$1"; mkdir -p data/sub slow/sub other; head -c 5300000 /dev/urandom > data/large; head -c 60000000 /dev/urandom > slow/large
+    for i in $(seq 100); do echo $i > data/sub/$i; echo $i > slow/sub/$i; done; echo x > other/x`,
     "sh",
     mount.path,
   ]);
@@ -67,13 +71,15 @@ function daemonsOf(cacheDir: string): number[] {
 
 const ended = (pid: number) => until(() => !existsSync(`/proc/${pid}`), `the end of process ${pid}`);
 
-/** Stages /data by a daemon. Returns the pool's id and the daemon's pid. */
-async function daemon(cacheDir: string, ...more: string[]): Promise<{ id: string; pid: number }> {
+/** Stages a dataset by a daemon. Returns the pool's id and the daemon's pid. */
+async function daemon(cacheDir: string, dataset: keyof typeof SIZES = "/data"): Promise<{ id: string; pid: number }> {
   const { status, stdout, stderr } = await kiseki(
-    ["stage", "--dataset", "/data", "--daemon", "--log-file", logFile, ...more],
+    ["stage", "--dataset", dataset, "--daemon", "--log-file", logFile],
     await settings(cacheDir),
   );
-  expect(`${status} ${stderr}`).toMatch(/^0 (?:.*\n)*kiseki: staged \/data: 101 files, 57\.2 MiB\n$/);
+  expect(`${status} ${stderr}`).toMatch(
+    new RegExp(`^0 (?:.*\n)*kiseki: staged ${dataset}: 101 files, ${RegExp.escape(SIZES[dataset])}\n$`),
+  );
   expect(stdout).toMatch(/^[0-9a-f]{32}\n$/);
   const [pid] = daemonsOf(cacheDir);
   if (pid === undefined) throw new Error("the daemon is gone");
@@ -85,7 +91,7 @@ test("kiseki stage stages into the pool of a running mount, lists the dataset, a
   const cacheDir = cacheDirOf(mount);
   const own = await settings(cacheDir);
   const staged = await kiseki(["stage", "--dataset", "/data/"], own);
-  expect(staged.stdout).toMatch(/^kiseki: staged \/data: 101 files, 57\.2 MiB, in pool [0-9a-f]{32}\n$/);
+  expect(staged.stdout).toMatch(/^kiseki: staged \/data: 101 files, 5\.1 MiB, in pool [0-9a-f]{32}\n$/);
   const status = JSON.parse((await kiseki(["stage", "--status", "--json"], own)).stdout);
   expect(status).toMatchObject({
     kind: "mount",
@@ -93,7 +99,7 @@ test("kiseki stage stages into the pool of a running mount, lists the dataset, a
     mountpoint: mount.path,
     datasets: [{ path: "/data", state: "complete", files: 101 }],
   });
-  expect((await kiseki(["stage", "--status"], own)).stdout).toContain("complete    /data: 101 files, 57.2 MiB");
+  expect((await kiseki(["stage", "--status"], own)).stdout).toContain("complete    /data: 101 files, 5.1 MiB");
   expect((await kiseki(["cache", "stats", mount.path])).stdout).toMatch(/^staged\n {2}\/data +complete/m);
   expect(await kiseki(["stage", "--release", "/data"], own)).toMatchObject({ status: 0 });
   const again = await kiseki(["stage", "--release", "/data"], own);
@@ -145,7 +151,7 @@ test("[POOL-3] repeating the command completes at once, in the same pool", async
   const first = await daemon(cacheDir);
   expect(await daemon(cacheDir)).toEqual(first);
   const released = await kiseki(["stage", "--release-all"], await settings(cacheDir));
-  expect(released.stdout).toMatch(new RegExp(`^kiseki: released 1 dataset, 57\\.\\d MiB; pool ${first.id} is deleted\n$`));
+  expect(released.stdout).toMatch(new RegExp(`^kiseki: released 1 dataset, 5\\.\\d MiB; pool ${first.id} is deleted\n$`));
   expect(readdirSync(cacheDir)).toEqual(["node.lock"]);
   expect((await kiseki(["stage", "--release-all"], await settings(cacheDir))).stdout).toBe("kiseki: nothing is staged here\n");
 });
@@ -171,7 +177,7 @@ test("[POOL-2, POOL-3] the pool of a dead daemon can be adopted, and staging res
 test("[POOL-3] Ctrl-C stops staging and keeps the staged data, and the same command resumes", async () => {
   const cacheDir = newCacheDir();
   const own = await settings(cacheDir);
-  const child = Bun.spawn([KISEKI, "stage", "--dataset", "/data", "--daemon", "--log-file", logFile], {
+  const child = Bun.spawn([KISEKI, "stage", "--dataset", "/slow", "--daemon", "--log-file", logFile], {
     env: { ...process.env, ...own.env },
     stdio: ["ignore", "pipe", "pipe"],
   });
@@ -184,10 +190,10 @@ test("[POOL-3] Ctrl-C stops staging and keeps the staged data, and the same comm
   // It may have been faster than the signal.
   if ((await child.exited) !== 0) {
     expect(child.exitCode).toBe(1);
-    expect(stderr).toContain("kiseki: /data: interrupted");
+    expect(stderr).toContain("kiseki: /slow: interrupted");
     expect(stderr).not.toContain("    at ");
   }
-  const { id } = await daemon(cacheDir);
+  const { id } = await daemon(cacheDir, "/slow");
   // A daemon that was interrupted before it staged anything exits, and may still be deleting its pool.
   await until(() => poolsIn(cacheDir).length === 1, "one pool");
   expect(poolsIn(cacheDir).map((pool) => pool.slice(-32))).toEqual([id]);
@@ -317,7 +323,7 @@ test("a terminal shows a progress bar", async () => {
   const cacheDir = newCacheDir();
   await using mount = await TestMount.mount(node, { args: ["--cache-dir", cacheDir] });
   // script(1) gives it a terminal.
-  const command = `${KISEKI} stage --dataset /data`;
+  const command = `${KISEKI} stage --dataset /slow`;
   const { stdout } = await run("script", ["-qec", command, "/dev/null"], { env: { ...(await settings(cacheDir)).env, TERM: "xterm" } });
   expect(stdout).toMatch(/\[[#.]{30}\] .* of .*MiB/);
   await mount.unmount();

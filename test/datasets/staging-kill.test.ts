@@ -1,12 +1,12 @@
 /** Staging resumes where it stopped after kill -9 at any moment, an interrupt by the user, or its time limit. */
-import { afterEach, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { controlOf, poolsIn, stage } from "../support/mount/staging.ts";
+import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 
-afterEach(cleanUp);
+afterAll(cleanUp);
 
 const FILES = 60;
 const KILLS = 8;
@@ -28,15 +28,16 @@ test("[STAGE-6] after kill -9 at any moment the next run resumes and stages the 
   await runOk("sh", [
     "-ec",
     `mkdir -p "$1/set/small" && cd "$1/set"
-    for i in $(seq ${FILES}); do head -c 3000000 /dev/urandom > f$i; echo $i > small/$i; done
-    head -c 40000000 /dev/urandom > large`,
+    for i in $(seq ${FILES}); do head -c 1500000 /dev/urandom > f$i; echo $i > small/$i; done
+    head -c 20000000 /dev/urandom > large`,
     "sh",
     writer.path,
   ]);
   const expected = await sums(join(writer.path, "set"));
   await writer.unmount();
   const cacheDir = tempDirectory("cache-");
-  const args = ["--cache-dir", cacheDir];
+  // Staging fetches a third of L1 at a time, so the dataset takes about as many steps as there are kills.
+  const args = ["--cache-dir", cacheDir, "--cache-l1-max", "48M"];
   let mount = await TestMount.mount(node, { args });
   const [pool = ""] = poolsIn(cacheDir);
   const adopt = () => TestMount.mount(node, { args: [...args, "-o", `pool_id=${basename(pool)}`] });
@@ -76,42 +77,39 @@ test("[STAGE-6] after kill -9 at any moment the next run resumes and stages the 
   await mount.unmount();
 });
 
-test("[STAGE-6] a cancelled or timed-out run keeps its data, and the next run fetches less", async () => {
-  await using node = await TestNode.start();
-  const mount = await TestMount.mount(node);
-  await runOk("sh", [
-    "-ec",
-    'mkdir "$1/set" && for i in $(seq 40); do head -c 4000000 /dev/urandom > "$1/set/f$i"; done',
-    "sh",
-    mount.path,
-  ]);
-  const [pool = ""] = poolsIn(join(mount.logFile, "../cache"));
-  await expect(stage(pool, "/set", 0.05)).rejects.toThrow(
-    "/set: not staged within 0.05 s; the data fetched so far is kept for the next attempt",
-  );
-  expect((await controlOf(pool).stats()).datasets).toMatchObject([{ path: "/set", state: "incomplete" }]);
-  // The time limit may pass before the first image is whole. Leaving the loop cancels this run.
-  for await (const event of controlOf(pool).stage({ path: "/set" }, new AbortController().signal))
-    if (event.type === "progress" && event.progress.filesDone > 0) break;
-  await until(async () => (await controlOf(pool).status()).datasets[0]?.state !== "staging", "the end of the cancelled run");
-  const there = wholeImages(pool);
-  expect(there.size).toBeGreaterThan(0);
-  expect(await stage(pool, "/set")).toMatchObject({ state: "complete" });
-  const after = wholeImages(pool);
-  for (const [name, writtenMs] of there) expect(after.get(name)).toBe(writtenMs);
-  await mount.unmount();
-});
+describe("in a mount that keeps running", () => {
+  let mount: TestMount;
+  let pool: string;
+  beforeAll(async () => {
+    mount = await TestMount.mount(await TestNode.start());
+    pool = poolOf(mount);
+    await runOk("sh", ["-ec", "mkdir set; for i in $(seq 40); do head -c 4000000 /dev/urandom > set/f$i; done"], { cwd: mount.path });
+  });
+  beforeEach(() => controlOf(pool).release({ all: true }));
+  afterAll(() => mount.unmount());
 
-test("[STAGE-6] a run resumes after another dataset has encrypted its images again, and both stay intact", async () => {
-  await using node = await TestNode.start();
-  const mount = await TestMount.mount(node);
-  await runOk("sh", ["-ec", 'mkdir "$1/set"; head -c 160M /dev/urandom | split -b 4M - "$1/set/f"', "sh", mount.path]);
-  const [pool = ""] = poolsIn(mount.cacheDir);
-  for await (const event of controlOf(pool).stage({ path: "/set" }, new AbortController().signal))
-    if (event.type === "progress" && event.progress.filesDone > 0) break;
-  await until(async () => (await controlOf(pool).status()).datasets[0]?.state !== "staging", "the end of the cancelled run");
-  for (const path of ["/", "/set"]) await stage(pool, path);
-  const { datasets, l2 } = await controlOf(pool).stats();
-  expect([datasets.map(({ state }) => state), l2?.faults]).toEqual([["complete", "complete"], {}]);
-  await mount.unmount();
+  test("[STAGE-6] a cancelled or timed-out run keeps its data, and the next run fetches less", async () => {
+    await expect(stage(pool, "/set", 0.05)).rejects.toThrow(
+      "/set: not staged within 0.05 s; the data fetched so far is kept for the next attempt",
+    );
+    expect((await controlOf(pool).stats()).datasets).toMatchObject([{ path: "/set", state: "incomplete" }]);
+    // The time limit may pass before the first image is whole. Leaving the loop cancels this run.
+    for await (const event of controlOf(pool).stage({ path: "/set" }, new AbortController().signal))
+      if (event.type === "progress" && event.progress.filesDone > 0) break;
+    await until(async () => (await controlOf(pool).status()).datasets[0]?.state !== "staging", "the end of the cancelled run");
+    const there = wholeImages(pool);
+    expect(there.size).toBeGreaterThan(0);
+    expect(await stage(pool, "/set")).toMatchObject({ state: "complete" });
+    const after = wholeImages(pool);
+    for (const [name, writtenMs] of there) expect(after.get(name)).toBe(writtenMs);
+  });
+
+  test("[STAGE-6] a run resumes after another dataset has encrypted its images again, and both stay intact", async () => {
+    for await (const event of controlOf(pool).stage({ path: "/set" }, new AbortController().signal))
+      if (event.type === "progress" && event.progress.filesDone > 0) break;
+    await until(async () => (await controlOf(pool).status()).datasets[0]?.state !== "staging", "the end of the cancelled run");
+    for (const path of ["/", "/set"]) await stage(pool, path);
+    const { datasets, l2 } = await controlOf(pool).stats();
+    expect([datasets.map(({ state }) => state), l2?.faults]).toEqual([["complete", "complete"], {}]);
+  });
 });
