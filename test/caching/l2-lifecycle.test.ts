@@ -5,13 +5,15 @@ import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { DISCONNECT_SECONDS } from "../support/mount/outage.ts";
 
 afterAll(cleanUp);
 
 const MARKER = "the-plaintext-that-nobody-may-find";
-const KILLS = 8;
+/** The delays of the kills, in steps. Even ones hit a plaintext pool, and odd ones an encrypted pool. */
+const KILL_STEPS = IS_LONG ? [0, 1, 2, 3, 4, 5, 6, 7] : [0, 1, 4, 7];
 
 let node: TestNode;
 beforeAll(async () => {
@@ -70,7 +72,9 @@ const WAYS: Record<string, (mount: TestMount) => Promise<unknown>> = {
 };
 
 for (const [way, end] of Object.entries(WAYS)) {
-  test.each(POOL_FORMS)(`[OUTAGE-5] ${way}: nothing of the %s pool is left in cache_dir`, async (form, args) => {
+  // cache-pool.test.ts ends a mount with a plaintext pool in each of these ways.
+  const forms = POOL_FORMS.filter(([form]) => form === "encrypted" || way === "umount");
+  test.each(forms)(`[OUTAGE-5] ${way}: nothing of the %s pool is left in cache_dir`, async (form, args) => {
     const mount = await TestMount.mount(node, { args });
     await fillCache(mount);
     expect(contentIn(mount.cacheDir).some((name) => readFileSync(join(mount.cacheDir, name)).includes(MARKER))).toBe(form === "plaintext");
@@ -83,7 +87,7 @@ for (const [way, end] of Object.entries(WAYS)) {
 test("[OUTAGE-6] kill -9 of a mount that reads, then one scrub: no byte of content is left in any file", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
   let found = 0;
-  for (let i = 0; i < KILLS; i++) {
+  for (const i of KILL_STEPS) {
     const mount = await TestMount.mount(node, { cacheDir, args: i % 2 === 0 ? PLAINTEXT_POOL : [] });
     const reader = run("sh", ["-c", `cd ${mount.path} && while cat large-* small/* > /dev/null; do :; done`]);
     await until(() => contentIn(cacheDir).length > 1, "content in the pool");
@@ -95,12 +99,12 @@ test("[OUTAGE-6] kill -9 of a mount that reads, then one scrub: no byte of conte
     expect(scrub).toMatchObject({ status: 0, stderr: "" });
     expect(leftIn(cacheDir)).toEqual([]);
   }
-  expect(found).toBeGreaterThan(KILLS);
+  expect(found).toBeGreaterThan(KILL_STEPS.length);
 });
 
 test("[OUTAGE-6] kill -9 while the pool is wiped at unmount, then one scrub: nothing is left", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
-  for (let i = 0; i < KILLS; i++) {
+  for (const i of KILL_STEPS) {
     const mount = await TestMount.mount(node, { cacheDir, args: i % 2 === 0 ? PLAINTEXT_POOL : [] });
     await fillCache(mount);
     await runOk("umount", [mount.path]);
