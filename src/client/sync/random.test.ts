@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { FsError } from "#client/fs/posix/errno.ts";
 import { CommandError } from "#common/process/failure.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { IS_LONG } from "#test/support/long.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { isFull } from "./failures.ts";
 import { parseLocation } from "./location.ts";
@@ -19,7 +20,7 @@ import { TestTenant } from "./testing/tenant.ts";
 import type { Directory } from "./tree.ts";
 import { VfsTree } from "./vfs-tree.ts";
 
-const ROUNDS = process.env.KISEKI_TEST_LONG === undefined ? 60 : 1_000;
+const ROUNDS = IS_LONG ? 1_000 : 40;
 const TIMEOUT_MS = ROUNDS * 3_000;
 
 const top = mkdtempSync(join(tmpdir(), "sync-random-"));

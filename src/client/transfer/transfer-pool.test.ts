@@ -91,9 +91,8 @@ describe.each([
 ])("%s", (_where, inline) => {
   beforeEach(() => start(2, inline));
 
-  test.each([1, 100, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES - 3, CHUNK_MAX_BYTES])(
-    "%p bytes go out and come back",
-    async (bytes) => {
+  test("chunks of any size go out and come back", async () => {
+    for (const bytes of [1, 100, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES - 3, CHUNK_MAX_BYTES]) {
       const cells = fill(0, bytes, bytes);
       const ref = await pool.put(cells, bytes, TIMEOUT_MS);
       expect(ref.bytes).toBe(bytes);
@@ -104,10 +103,10 @@ describe.each([
       await pool.get(ref, 0, back, TIMEOUT_MS);
       for (const [i, c] of back.entries()) {
         const length = Math.min(BLOCK_BYTES, bytes - i * BLOCK_BYTES);
-        expect(same(cell(c, length), cell(cells[i] as number, length))).toBe(true);
+        expect(same(cell(c, length), cell(cells[i] as number, length)), `block ${i} of ${bytes} bytes`).toBe(true);
       }
-    },
-  );
+    }
+  });
 
   test("one block of a large chunk costs one request for exactly that block", async () => {
     const cells = fill(0, 10 * BLOCK_BYTES, 1);

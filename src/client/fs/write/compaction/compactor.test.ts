@@ -181,27 +181,31 @@ test("[COMPACT-3] a chunk that another namespace uses too is not copied", async 
   expect([result, Math.round(sharedBytes / KIB)]).toEqual([{ copiedBytes: 0, freedBytes: 0 }, 424]);
 });
 
-test.each([
-  [0, "compact, write elsewhere", false],
-  [0, "write elsewhere, compact", false],
-  [REGIONS_TRACKED_MAX, "write elsewhere, compact", false],
-  [0, "write here, compact", true],
-  [REGIONS_TRACKED_MAX, "write here, compact", true],
-  [0, "extend, compact", true],
-])("[COMPACT-2] a late write in region %d after the steps '%s' conflicts: %p", async (region, steps, conflicts) => {
-  const [file, start] = [await a.open("f"), region * REGION_BYTES];
-  for (const bytes of [200 * KIB, 50 * KIB]) await store(a, file, text(bytes), start);
-  const { namespace } = a.volume;
-  const base = namespace.peek(file.ino).stored;
-  const actions = {
-    compact: async () => expect(await compact(file)).toMatchObject({ copiedBytes: 150 * KIB }),
-    "write elsewhere": () => store(a, file, "newer", start + REGION_BYTES),
-    "write here": () => store(a, file, "newer", start),
-    extend: () => a.fs.setattr(a.caller, file.ino, { size: start + MIB }),
-  };
-  for (const step of steps.split(", ")) await actions[step]();
-  await a.write(file, "late", start);
-  expect(await meetsNewerData(namespace, namespace.peek(file.ino), base)).toBe(conflicts);
+test("[COMPACT-2] a late write conflicts with a newer change of its region, but not with a compaction", async () => {
+  for (const [region, steps, conflicts] of [
+    [0, "compact, write elsewhere", false],
+    [0, "write elsewhere, compact", false],
+    [REGIONS_TRACKED_MAX, "write elsewhere, compact", false],
+    [0, "write here, compact", true],
+    [REGIONS_TRACKED_MAX, "write here, compact", true],
+    [0, "extend, compact", true],
+  ] as const) {
+    const name = `region ${region}: ${steps}`;
+    const [file, start] = [await a.open(name), region * REGION_BYTES];
+    for (const bytes of [200 * KIB, 50 * KIB]) await store(a, file, text(bytes), start);
+    const { namespace } = a.volume;
+    const base = namespace.peek(file.ino).stored;
+    const actions = {
+      compact: async () => expect(await compact(file)).toMatchObject({ copiedBytes: 150 * KIB }),
+      "write elsewhere": () => store(a, file, "newer", start + REGION_BYTES),
+      "write here": () => store(a, file, "newer", start),
+      extend: () => a.fs.setattr(a.caller, file.ino, { size: start + MIB }),
+    };
+    for (const step of steps.split(", ")) await actions[step]();
+    await a.write(file, "late", start);
+    expect(await meetsNewerData(namespace, namespace.peek(file.ino), base), name).toBe(conflicts);
+    await a.close(file);
+  }
 });
 
 test("with a node that cannot count references, every chunk is treated as shared", async () => {
