@@ -1,10 +1,10 @@
 /** L2 eviction when applications read more data than fits. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { untilIdle } from "../support/mount/l2.ts";
+import { controlOf, poolOf } from "../support/mount/staging.ts";
 
 const MIB = 1 << 20;
 const BLOCK_BYTES = 65_536;
@@ -22,16 +22,7 @@ beforeAll(async () => {
 });
 afterAll(cleanUp);
 
-interface Stats {
-  reads: { l1Hits: number; l2Hits: number; misses: number };
-  l2: { bytes: number; maxBytes: number; insertions: number; evictions: number; faults: Record<string, number> };
-}
-
-async function statsOf(mount: TestMount): Promise<Stats> {
-  const { status, stdout, stderr } = await kiseki(["cache", "stats", mount.path, "--json"]);
-  if (status !== 0) throw new Error(stderr);
-  return JSON.parse(stdout) as Stats;
-}
+const statsOf = (mount: TestMount) => controlOf(poolOf(mount)).stats();
 
 /** Reads a file, bypassing the page cache, and waits for L2's writes. Returns the fraction of its blocks that came from L2. */
 async function read(mount: TestMount, name: string, mib: number): Promise<number> {
