@@ -3,7 +3,7 @@
  * off, leases keep every reply current, so the mounts behave as one local filesystem.
  * Each test runs an eighth of KISEKI_TEST_OPS. KISEKI_TEST_SEED selects the operations.
  */
-import { afterAll, test } from "bun:test";
+import { afterEach, test } from "bun:test";
 import { MountsModel } from "../random/mounts-model.ts";
 import { anyOperationViaMounts } from "../random/operations.ts";
 import { howToRepeat, OPERATIONS } from "../random/settings.ts";
@@ -11,7 +11,7 @@ import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 
 const TIMEOUT_MS = 120_000 + OPERATIONS * 20;
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 /** Exclusive leases are recalled at random and granted again at once. Otherwise the node would soon refuse them to alternating mounts. */
 const RECALLING = { KISEKI_DEBUG_RECALL_MS: "20" };

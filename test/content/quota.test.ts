@@ -111,10 +111,10 @@ function expectWhole(accepted: ReadonlyMap<string, number>): void {
   }
 }
 
-async function limitedNode(): Promise<TestNode> {
+async function limitedNode(bytes = "60M"): Promise<TestNode> {
   const own = await TestNode.start({ args: ["--gc-grace", "1s"] });
   await own.credentials("t");
-  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "60M", "--data-addr", own.addr, "--ca", join(own.dataDir, "pki")]);
+  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", bytes, "--data-addr", own.addr, "--ca", join(own.dataDir, "pki")]);
   return own;
 }
 
@@ -172,9 +172,9 @@ test("[QUOTA-2] a node that is killed under writers at the limit keeps their ack
 });
 
 test("[DIFF-6] fallocate reserves space for the file's own writes only, and truncation releases it", async () => {
-  const own = await limitedNode();
-  const mount = await TestMount.mount(own);
-  const other = await TestMount.mount(own);
+  await using own = await limitedNode();
+  await using mount = await TestMount.mount(own);
+  await using other = await TestMount.mount(own);
   const program = `
 import ctypes, errno, os, sys
 libc = ctypes.CDLL(None, use_errno=True)
@@ -246,8 +246,8 @@ os.ftruncate(fd, 0); print("cut", os.fstat(fd).st_blocks)
 });
 
 test("[NODE-7, QUOTA-1] names and extended attributes count against the limit; renames, changes and deletions still work", async () => {
-  const own = await limitedNode();
-  const at = (await TestMount.mount(own)).path;
+  await using own = await limitedNode("20M");
+  await using filled = await TestMount.mount(own);
   const filler = `
 import errno, os, sys
 def until_refused(call):
@@ -266,10 +266,10 @@ for name in os.listdir("directory")[:20]: os.unlink("directory/" + name)
 os.removexattr("f" * 250, "user.0")
 open("directory/new", "w").close()
 `;
-  const [xattrs = "", symlinks = "", links = ""] = (await runOk("python3", ["-c", filler, at])).split("\n");
+  const [xattrs = "", symlinks = "", links = ""] = (await runOk("python3", ["-c", filler, filled.path])).split("\n");
   for (const refused of [xattrs, symlinks, links]) expect(refused).toStartWith("EDQUOT ");
-  // 60 MiB, part of which the mount has reserved for content.
-  expect(Number(xattrs.split(" ")[1])).toBeWithin(200, 60 * 32 + 1);
+  // 20 MiB, part of which the mount has reserved for content.
+  expect(Number(xattrs.split(" ")[1])).toBeWithin(200, 20 * 32 + 1);
 });
 
 test("[NODE-7] inode and namespace limits: the next one is refused, and a deletion allows another", async () => {

@@ -55,6 +55,16 @@ function hasThreads(pid: number): boolean {
   }
 }
 
+function killChildren(pid: number): void {
+  try {
+    for (const thread of readdirSync(`/proc/${pid}/task`))
+      for (const child of readFileSync(`/proc/${pid}/task/${thread}/children`, "utf8").match(/\d+/g) ?? [])
+        process.kill(Number(child), "SIGKILL");
+  } catch {
+    // A process or a thread has ended since it was listed.
+  }
+}
+
 let node: TestNode;
 beforeAll(async () => {
   node = await TestNode.start();
@@ -120,7 +130,7 @@ test("a supervisor that gives up leaves no application blocked", async () => {
   const { application, pid } = await blockInvalidation(path, "abandoned");
   const supervisor = findRuntimeEntry(path).keeper.pid;
   process.kill(pid, "SIGKILL");
-  for (; startTicksOf(supervisor) !== null; await Bun.sleep(100)) await run("pkill", ["-KILL", "--parent", `${supervisor}`]);
+  for (; startTicksOf(supervisor) !== null; await Bun.sleep(100)) killChildren(supervisor);
   node.resume();
   await until(() => !hasThreads(pid), "the blocked thread to exit");
   expect(await application.end()).toMatch(/Transport endpoint is not connected|Input\/output error|connection abort/);

@@ -9,6 +9,7 @@ import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../suppor
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
+import { activityOf } from "../support/mount/request-counts.ts";
 
 setDefaultTimeout(600_000);
 
@@ -36,7 +37,8 @@ async function kill(path: string): Promise<void> {
   while (startTicksOf(pid) !== null) await Bun.sleep(5);
   await runOk("stat", [path]);
   // The new process registers itself a moment later.
-  await until(async () => (await kiseki(["cache", "stats", path, "--json"])).status === 0);
+  await until(() => findRuntimeEntry(path) !== null);
+  await until(() => activityOf(path).then(Boolean, () => false));
 }
 
 async function mountKept(...more: string[]): Promise<string> {
@@ -400,7 +402,7 @@ test("[CRASH-4] if the process is killed during the flush after an unmount, the 
   await runOk("umount", [path]);
   process.kill(pid, "SIGKILL");
   node.resume();
-  while ((await processesOf(path)) !== "") await Bun.sleep(20);
+  await until(async () => (await processesOf(path)) === "");
   // A process that fails is restarted for a minute.
   expect(await Bun.file(log).text()).not.toContain('"level":60');
   const again = await mountKept("--namespace", "nowsync");

@@ -10,11 +10,17 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 enum { RANKS = 8, OWN_ROWS = 4, ROWS = RANKS * OWN_ROWS, COLUMNS = 2938, ROW_BYTES = COLUMNS * sizeof(int), CHUNK_ROWS = 8, FILL = -7 };
 
 static int rank, own[OWN_ROWS][COLUMNS], whole[ROWS][COLUMNS];
 static char path[4096];
+
+enum { IDLE_MICROSECONDS = 1000 };
+
+/* Replaces the C library's function. A waiting rank calls it in a loop, and would otherwise take the cores from the mounts. */
+int sched_yield(void) { return usleep(IDLE_MICROSECONDS); }
 
 static void fail(const char *call, long result) {
   fprintf(stderr, "%s, rank %d: %s returned %ld\n", path, rank, call, result);
