@@ -1,10 +1,12 @@
 /** Names on two mounts: once a change returns on one mount, the other sees it, regardless of its kernel's caches. */
 import { beforeAll, expect, test } from "bun:test";
 import { TestMount } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 
 /** Long enough that no cache entry expires during a test. */
 const LONG = { args: ["-o", "allow_other,entry_timeout=60,attr_timeout=60"] };
+const [ROUNDS_IN_TURN, CONCURRENT_ROUNDS] = IS_LONG ? [20, 60] : [8, 25];
 
 const lab = new PosixLab({ mount: LONG });
 let other: TestMount;
@@ -41,7 +43,7 @@ together(
         change()
         for name in names:
             if kind(f"{two}/{name}") != kind(f"{one}/{name}"): wrong.append((i, what, name))
-    for i in range(20):
+    for i in range(${ROUNDS_IN_TURN}):
         one, two = (A, B) if i % 2 == 0 else (B, A)
         step("create", lambda: put(f"{one}/f"), "f")
         step("mkdir", lambda: os.mkdir(f"{one}/d"), "d")
@@ -68,7 +70,7 @@ together(
         one, two = (A, B) if me % 2 == 0 else (B, A); wrong = []
         def check(what, name, there):
             if os.path.lexists(f"{two}/{name}") != there: wrong.append((me, i, what, there))
-        for i in range(60):
+        for i in range(${CONCURRENT_ROUNDS}):
             a, b, d = f"{me}.a", f"{me}.b", f"{me}.d"
             check("before", a, False); put(f"{one}/{a}"); check("create", a, True)
             os.rename(f"{one}/{a}", f"{one}/{b}"); check("rename", a, False); check("rename", b, True)

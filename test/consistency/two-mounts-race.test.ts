@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { Driver } from "../random/driver.ts";
 import { Chance, howToRepeat, SEED, SOAK_S } from "../random/settings.ts";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 
 const TIMEOUT_MS = 120_000;
 const L1_MIB = 64;
@@ -19,6 +20,8 @@ const KIB = 1024;
 const SIZES = [1, 100, 4 * KIB, 32 * KIB, 32 * KIB + 1, 64 * KIB, 300 * KIB, 4 * 1024 * KIB + 5];
 /** Two on each mount. */
 const RACERS = 4;
+/** The soak repeats these races, so the default run needs few rounds of each. */
+const [APPEND_ROUNDS, CHURN_ROUNDS, WRITTEN_BLOCKS, DIRECTORY_MOVES] = IS_LONG ? [3, 2, 400, 120] : [1, 1, 200, 60];
 
 let mounts: [TestMount, TestMount];
 let racers: Driver[];
@@ -103,7 +106,7 @@ async function raceAppenders(count: number): Promise<void> {
 test(
   "[WRITE-6] O_APPEND writers on both mounts lose nothing, and each record stays whole",
   async () => {
-    for (let round = 0; round < 3; round++) await raceAppenders(100);
+    for (let round = 0; round < APPEND_ROUNDS; round++) await raceAppenders(100);
   },
   TIMEOUT_MS,
 );
@@ -118,7 +121,7 @@ async function raceWriters(blocks: number, length: number): Promise<void> {
 test(
   "writers of one file on both mounts keep each other's bytes",
   async () => {
-    for (const length of [100, 1000, 4096, 70_000]) await raceWriters(400, length);
+    for (const length of [100, 1000, 4096, 70_000]) await raceWriters(WRITTEN_BLOCKS, length);
   },
   TIMEOUT_MS,
 );
@@ -154,7 +157,7 @@ async function raceDirectories(count: number): Promise<void> {
 test(
   "[ATOMIC-2] directories that are renamed into each other stay one tree",
   async () => {
-    await raceDirectories(120);
+    await raceDirectories(DIRECTORY_MOVES);
   },
   TIMEOUT_MS,
 );
@@ -169,7 +172,7 @@ async function raceChurn(count: number): Promise<void> {
 test(
   "[ATTR-3] creating, linking, renaming and removing in one directory leaves one state with exact link counts",
   async () => {
-    for (let round = 0; round < 2; round++) await raceChurn(200);
+    for (let round = 0; round < CHURN_ROUNDS; round++) await raceChurn(200);
   },
   TIMEOUT_MS,
 );

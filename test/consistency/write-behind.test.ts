@@ -5,9 +5,12 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { ControlClient } from "#client/control/client.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { Chance, howToRepeat, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { py } from "../support/posix/posix.ts";
 
 /** The sets of processes that are killed together, in rotation. */
@@ -15,7 +18,7 @@ const VICTIMS = ["process supervisor", "process supervisor node", "process", "pr
 const KILLS = Number(process.env.KISEKI_TEST_PREFIX_KILLS ?? VICTIMS.length);
 const NODE_KILLS = 3;
 const KILL_AFTER_MIN_MS = 100;
-const KILL_AFTER_MAX_MS = 1_500;
+const KILL_AFTER_MAX_MS = IS_LONG ? 1_500 : 600;
 /** A batch is sent after a second, but the machine may be busy. */
 const SENT_BY_ITSELF_MS = 60_000;
 setDefaultTimeout(300_000 + KILLS * 20_000);
@@ -41,7 +44,9 @@ async function python(cwd: string, snippet: string): Promise<string[]> {
 }
 
 async function exclusiveOf(mount: TestMount): Promise<{ unsent: number; lost: number }> {
-  return JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])).exclusive;
+  const { exclusive } = await new ControlClient(findRuntimeEntry(mount.path)?.control ?? "").stats();
+  if (!exclusive) throw new Error("the mount has no write-behind");
+  return exclusive;
 }
 
 /** Waits until the mount has sent all batches without being asked to. */
@@ -126,8 +131,8 @@ const HISTORY = py`
 test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every combination lose no step; if the first two both die, only steps since the last fsync", async () => {
   const chance = new Chance(SEED);
   const journals = tempDirectory("journals-");
+  let mount = await TestMount.mount(node);
   for (let kill = 0; kill < KILLS; kill++) {
-    const mount = await TestMount.mount(node);
     const directory = `history-${kill}`;
     await python(mount.path, `os.mkdir("${directory}")`);
     const journal = join(journals, directory);
@@ -159,9 +164,10 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
       await runOk("sync", [mount.path]);
       await mount.unmount();
     }
-    const after = await TestMount.mount(node);
+    // The new mount checks this round, and is the victim of the next.
+    mount = await TestMount.mount(node);
     const lines = await python(
-      after.path,
+      mount.path,
       py`
         ${HISTORY.replaceAll("\n", "\n        ")}
         steps = get("${journal}").decode(); synced = ${isMountLost ? 'steps.rfind("S") + 1' : "len(steps)"}
@@ -176,8 +182,8 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
       `,
     );
     expect({ kill, victims, lines }).toEqual({ kill, victims, lines: ["fits: True"] });
-    await after.unmount();
   }
+  await mount.unmount();
 });
 
 test("[BUFFER-3] after a node restart another mount waits for a mount's unsent batch, and never sees the older state", async () => {

@@ -7,6 +7,7 @@ import { mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 
 const TIMEOUT_MS = 120_000;
@@ -21,7 +22,7 @@ const MODEL = py`
   import random
   KIB, MIB = 1 << 10, 1 << 20
   SIZE, PIECE, STEP = 24 * MIB, 512, KIB
-  OVERWRITES = 6_000
+  OVERWRITES = ${IS_LONG ? 6_000 : 2_000}
   DATA = pattern(MIB)
   def rounds():
       """Lists of (offset, length, where in DATA); each list ends with an fsync."""
@@ -184,20 +185,23 @@ test(
   async () => {
     await using other = await TestMount.mount(lab.node, { args: LITTLE_MEMORY });
     await lab.python(lab.mount.path, `put("shared", b"")`);
+    // Concurrent writes are expensive, so they start at 16,000 pieces. The limit of 20,000 is crossed halfway through them.
+    const [places, placesInTurn, placesPerSync] = IS_LONG ? [24_576, 0, 5_000] : [12_288, 8_000, 1_500];
     /** The lengths leave holes. The second mount's pieces start where the first mount's pieces end. */
-    const write = (who: number) => py`
+    const write = (who: number, first: number, end: number) => py`
       import random
-      places = list(range(0, 12 << 20, 512)); random.Random(${who}).shuffle(places)
+      places = list(range(0, ${places} * 512, 512)); random.Random(${who}).shuffle(places)
       fd = os.open("shared", os.O_WRONLY)
-      for i, at in enumerate(places):
+      for i, at in enumerate(places[${first}:${end}], 1):
           os.pwrite(fd, b"${"AB"[who] as string}" * 200, at + ${who} * 250)
-          if i % 5_000 == 4_999: os.fsync(fd)
+          if i % ${placesPerSync} == 0: os.fsync(fd)
       os.fsync(fd); os.close(fd)
     `;
-    await Promise.all([lab.mount, other].map(({ path }, who) => lab.python(path, write(who))));
+    for (const [who, { path }] of [lab.mount, other].entries()) await lab.python(path, write(who, 0, placesInTurn));
+    await Promise.all([lab.mount, other].map(({ path }, who) => lab.python(path, write(who, placesInTurn, places))));
     const look = py`
       data = get("shared"); expected = b"A" * 200 + bytes(50) + b"B" * 200 + bytes(62)
-      show("wrong", [at for at in range(0, 12 << 20, 512) if data[at:at + 512].ljust(512, b"\0") != expected][:5])
+      show("wrong", [at for at in range(0, ${places} * 512, 512) if data[at:at + 512].ljust(512, b"\0") != expected][:5])
     `;
     for (const { path } of [lab.mount, other]) expect(await lab.python(path, look)).toEqual(["wrong: []"]);
     await other.unmount();

@@ -6,12 +6,13 @@ import { describe, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
 import { until } from "../support/deadline.ts";
+import { IS_LONG } from "../support/long.ts";
 import { TestMount } from "../support/mount/test-mount.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 import { tempDirectory } from "../support/resources.ts";
 import { runOk } from "../support/run.ts";
 
-const ROUNDS = Number(process.env.KISEKI_TEST_PAGE_ROUNDS ?? 1_500);
+const ROUNDS = Number(process.env.KISEKI_TEST_PAGE_ROUNDS ?? (IS_LONG ? 1_500 : 600));
 const FORMS = [
   ["this kernel", {}],
   ["the oldest kernel's fallbacks", { KISEKI_DEBUG_KERNEL: OLDEST_KERNEL }],

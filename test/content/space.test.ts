@@ -7,6 +7,7 @@ import { mkdirSync, readdirSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 import { failureText } from "../support/usage.ts";
 
@@ -14,6 +15,7 @@ const MIB = 1024 * 1024;
 const GRACE = "1s";
 /** Names and attributes are not stored in chunks. Each chunk has a few bytes of overhead. */
 const SLACK_BYTES = MIB;
+const REWRITE_S = IS_LONG ? 8 : 3;
 
 let node: TestNode;
 let mount: TestMount;
@@ -126,7 +128,7 @@ test("[SPACE-3] readers of continuously rewritten files read complete versions, 
   // Each version consists of one byte value, so a mix of two versions would show two values.
   const writer = `
 import os, sys, time
-end = time.monotonic() + 8
+end = time.monotonic() + ${REWRITE_S}
 version = 0
 while time.monotonic() < end or not os.path.exists(sys.argv[2]):
     version += 1
@@ -148,7 +150,7 @@ while not os.path.exists(sys.argv[2]):
         # Unlinked by the other mount's rename: T4.
         if error.errno in (errno.ESTALE, errno.ENOENT): time.sleep(0.01); continue
         raise
-    assert len(body) == 8 << 20 and len(set(body)) == 1, (len(body), set(body))
+    assert len(body) == 8 << 20 and body == body[:1] * len(body), (len(body), set(body))
     # Changed in place: parts of several versions, but never an error.
     if os.path.exists(sys.argv[1] + ".in-place"):
         with open(sys.argv[1] + ".in-place", "rb", buffering=0) as f: f.read()

@@ -1,12 +1,15 @@
 /** trash_days: deleted and replaced files can be restored for that many days. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const TRASH = ".kiseki/trash";
+/** Each mount deletes more than UNBUCKETED_ENTRIES, so the day gets buckets. */
+const FILES_PER_MOUNT = IS_LONG ? 300 : 150;
 const sh = (mount: TestMount, script: string): Promise<string> => runOk("bash", ["-ec", script], { cwd: mount.path });
 
 test("[SPACE-7] deleted and replaced files go to the trash by day, are restored by mv, and are purged when deleted there or expired", async () => {
@@ -51,11 +54,11 @@ test("every file reaches the trash when two mounts delete in one directory concu
   const node = await TestNode.start();
   const options = { args: ["-o", "trash_days=2"] };
   const [one, other] = await Promise.all([TestMount.mount(node, options), TestMount.mount(node, options)]);
-  await sh(one, "mkdir d; cd d; for i in $(seq 300); do echo $i > one-$i; echo $i > other-$i; done");
+  await sh(one, `mkdir d; cd d; for i in $(seq ${FILES_PER_MOUNT}); do echo $i > one-$i; echo $i > other-$i; done`);
   // Each name is looked up first, so that the kernels know them when the other mount changes the directory.
-  const remove = (mount: TestMount, mine: string) => sh(mount, `cd d; for i in $(seq 300); do rm ${mine}-$i; done`);
+  const remove = (mount: TestMount, mine: string) => sh(mount, `cd d; for i in $(seq ${FILES_PER_MOUNT}); do rm ${mine}-$i; done`);
   await Promise.all([remove(one, "one"), remove(other, "other")]);
-  expect((await sh(one, `ls d | wc -l; ls ${TRASH}/* | wc -l`)).trim()).toBe("0\n600");
+  expect((await sh(one, `ls d | wc -l; ls ${TRASH}/* | wc -l`)).trim()).toBe(`0\n${2 * FILES_PER_MOUNT}`);
   await Promise.all([one.unmount(), other.unmount()]);
 });
 

@@ -2,17 +2,19 @@
 import { afterEach, expect, test } from "bun:test";
 import { howToRepeat, OPERATIONS } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
+import { IS_LONG } from "../../support/long.ts";
 import { FAULTS, Site } from "./site.ts";
 
 /** Of each process. */
 const CALLS = Math.ceil(OPERATIONS / 100);
+const RECORD_CALLS = IS_LONG ? 10 * CALLS : 200;
 
 afterEach(cleanUp);
 console.log(howToRepeat("history/history"));
 
 test("[SHARE-3] a read finds each record while other processes extend the file", async () => {
   const site = await Site.start(2);
-  expect(await site.violations({ mix: "records", calls: 10 * CALLS })).toEqual([]);
+  expect(await site.violations({ mix: "records", calls: RECORD_CALLS })).toEqual([]);
 });
 
 test("[SHARE-3, WRITE-6] concurrent writes, appends, truncates, reads, sizes and copies have one order", async () => {
