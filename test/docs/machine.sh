@@ -17,12 +17,12 @@ isolate() (
   printf '127.0.0.%s\n' '1 localhost' '10 node1' '11 n1 e1' '12 n2 e2' '13 n3 e3' >/etc/hosts
 )
 
-# repeat COMMAND...: until it succeeds. Prints the output of that run.
+# repeat COMMAND...: until it succeeds. Prints the output of that run. The pauses grow to a second, because a run may be expensive.
 repeat() {
-  local deadline=$((SECONDS + 90))
+  local deadline=$((SECONDS + 90)) tenths=0
   until "$@" &>/run/repeated; do
     ((SECONDS < deadline)) || { cat /run/repeated && return 1; }
-    sleep 0.1
+    sleep "$((tenths < 10 ? ++tenths : tenths))e-1"
   done
   cat /run/repeated
 }

@@ -7,7 +7,9 @@ import { FORGET_MOUNTS } from "../support/mount/test-mount.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../support/resources.ts";
 
 const COMMAND_TIMEOUT_MS = 120_000;
-const POLL_MS = 10;
+/** The pauses between checks for the end of a command double up to a limit. */
+const POLL_MIN_MS = 10;
+const POLL_MAX_MS = 80;
 
 export class Machine {
   readonly #directory = tempDirectory("examples-");
@@ -45,9 +47,9 @@ export class Machine {
     this.#shell.stdin.flush();
     const read = (suffix: string): string => (existsSync(base + suffix) ? readFileSync(base + suffix, "utf8") : "");
     const deadline = performance.now() + COMMAND_TIMEOUT_MS;
-    while (read(".status") === "") {
+    for (let pauseMs = POLL_MIN_MS; read(".status") === ""; pauseMs = Math.min(2 * pauseMs, POLL_MAX_MS)) {
       if (performance.now() > deadline || this.#shell.exitCode !== null) throw new Error(`did not end: ${command}\n${read(".out")}`);
-      await Bun.sleep(POLL_MS);
+      await Bun.sleep(pauseMs);
     }
     if (Number(read(".status")) !== expected) throw new Error(`${command}\n  exit status ${read(".status")}${read(".out")}`);
     return read(".out");

@@ -7,7 +7,9 @@ import { withoutProgress } from "../support/progress.ts";
 import type { RunResult } from "../support/run.ts";
 
 const REPO = join(import.meta.dir, "../..");
-const POLL_MS = 100;
+/** Each check starts several processes, so the pauses between them double up to a limit. */
+const POLL_MIN_MS = 100;
+const POLL_MAX_MS = 600;
 /** For anything that Slurm does; it takes seconds on an idle machine. */
 const TIMEOUT_MS = 150_000;
 const FINAL_STATES = ["COMPLETED", "FAILED", "CANCELLED", "TIMEOUT"];
@@ -117,13 +119,13 @@ export class SlurmCluster {
 
   async #until(what: string, condition: () => Promise<boolean>): Promise<void> {
     const deadline = performance.now() + TIMEOUT_MS;
-    while (!(await condition())) {
+    for (let pauseMs = POLL_MIN_MS; !(await condition()); pauseMs = Math.min(2 * pauseMs, POLL_MAX_MS)) {
       if (performance.now() > deadline) {
         const logs = await run("tail", ["-n", "20", "boot.log", "slurmctld.log", "compute1.log", "compute2.log"], { cwd: this.#directory });
         const processes = await this.root("ps -e --forest -o pid,stat,etimes,wchan:20,args");
         throw new Error(`timed out waiting for: ${what}\n${logs.stdout}\n${processes.stdout}`);
       }
-      await Bun.sleep(POLL_MS);
+      await Bun.sleep(pauseMs);
     }
   }
 }
