@@ -115,6 +115,7 @@ describe.each([
       await commit(owner, ns, { puts: [{ key: DENTRY, link: 5, chunks: [], value: VALUE }] });
     }
   });
+  afterAll(cleanUp);
 
   test("[GRANT-1] no request reaches another namespace, its chunks, another session or the administration; each refusal is logged", async () => {
     const before = await recordsOf(owner, "secret");
@@ -346,17 +347,25 @@ function harmIn(chunks: string): LiedToSite["harm"] {
   };
 }
 
-falseClaimsSuite("a node", async () => {
+/** The suite ends only its nodes. Its etcd would keep running, and its clients would keep reconnecting. */
+function suiteWithCleanUp(name: string, start: () => Promise<LiedToSite>): void {
+  describe("a modified client", () => {
+    afterAll(cleanUp);
+    falseClaimsSuite(name, start);
+  });
+}
+
+suiteWithCleanUp("a node", async () => {
   const node = await TestNode.start({ args: FABRIC_ARGS });
   return { addr: node.addr, nodes: [node], harm: harmIn(join(node.dataDir, "tenants/t/chunks")) };
 });
 
-falseClaimsSuite("a cluster with a shared directory, and a node that is no replica", async () => {
+suiteWithCleanUp("a cluster with a shared directory, and a node that is no replica", async () => {
   const { addr, nodes, file } = await TestCluster.start({ init: ["--replicas", "2"], serve: () => FABRIC_ARGS });
   return { addr, nodes: [...nodes.values()], harm: harmIn(join(file, "../chunks/t")) };
 });
 
-falseClaimsSuite("a cluster with child processes", async () => {
+suiteWithCleanUp("a cluster with child processes", async () => {
   const serve = () => [...FABRIC_ARGS, "--chunk-servers", "2"];
   const { addr, nodes, file } = await TestCluster.start({ names: ["a", "b"], init: ["--replicas", "1"], serve });
   return { addr, nodes: [...nodes.values()], chunkServers: 4, harm: harmIn(join(file, "../chunks/t")) };

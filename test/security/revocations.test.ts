@@ -1,5 +1,5 @@
 /** A revocation holds on every node: whatever their number, the clocks, the releases of the nodes, and the state of etcd. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { appendFileSync, copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -16,7 +16,7 @@ import { grantsOf, type IssuedGrant, issueGrantFile, jobGrants, revokeAt, writeR
 import { auditLogOf, connect, identityIn } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const OLD = await releaseBinary("9cc5e22");
 /** More than the files and the mirror hold. */

@@ -1,7 +1,7 @@
 /** kiseki tenant rotate --rewrite re-encrypts data from earlier data keys with the newest one, while mounts keep running. */
 
 import { Database } from "bun:sqlite";
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -21,7 +21,7 @@ import { issueGrantFile } from "../support/node/grants.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 import { failureText } from "../support/usage.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const TIMEOUT_MS = 120_000;
 
@@ -85,15 +85,18 @@ test("[CRED-7] a mounted tree is re-encrypted under a concurrent writer: the tre
   await runOk("cp", ["-a", local, join(mount.path, "tree")]);
   // Several 64 MiB regions with holes between them, two files that share chunks, and a file that stays open.
   const PREPARE = `
-    head -c 9000000 /dev/urandom > twin-1; cp twin-1 twin-2
-    for at in 0 70 71 140 300; do dd if=twin-1 of=sparse bs=1M seek=$at count=5 conv=notrunc status=none; done
-    mkdir written; head -c 20000000 /dev/urandom > written/big; echo first > written/log; sync`;
-  await runOk("bash", ["-e", "-c", PREPARE], { cwd: mount.path });
+    head -c 9000000 /dev/urandom > twin-1; cp twin-1 twin-2; cp twin-? "$1"
+    for at in 0 70 71 193; do
+      for to in . "$1"; do dd if=twin-1 of="$to/sparse" bs=1M seek=$at count=5 conv=notrunc status=none; done
+    done
+    mkdir written; head -c 20000000 /dev/urandom > written/big; echo first > written/log; sync .`;
+  const originals = tempDirectory("originals-");
+  await runOk("bash", ["-e", "-c", PREPARE, "prepare", originals], { cwd: mount.path });
   const copy = join(local, "..", "written");
   await runOk("cp", ["-a", join(mount.path, "written"), copy]);
   const tree = await describeTree(join(mount.path, "tree"));
   expect(tree).toBe(await describeTree(local));
-  const large = await runOk("bash", ["-c", "sha256sum twin-1 twin-2 sparse; stat -c %b sparse"], { cwd: mount.path });
+  const blocks = await runOk("stat", ["-c", "%b", "sparse"], { cwd: mount.path });
 
   const writer = run("bash", ["-c", WRITER, "writer", join(mount.path, "written"), copy], { timeoutMs: TIMEOUT_MS });
   await until(() => existsSync(join(copy, "link-0")), "the writer's first round");
@@ -112,7 +115,8 @@ test("[CRED-7] a mounted tree is re-encrypted under a concurrent writer: the tre
 
   const same = async (mounted: TestMount): Promise<void> => {
     expect(await describeTree(join(mounted.path, "tree"))).toBe(tree);
-    expect(await runOk("bash", ["-c", "sha256sum twin-1 twin-2 sparse; stat -c %b sparse"], { cwd: mounted.path })).toBe(large);
+    for (const name of ["twin-1", "twin-2", "sparse"]) await runOk("cmp", [join(mounted.path, name), join(originals, name)]);
+    expect(await runOk("stat", ["-c", "%b", "sparse"], { cwd: mounted.path })).toBe(blocks);
     expect(await runOk("bash", SUMS, { cwd: join(mounted.path, "written") })).toBe(await runOk("bash", SUMS, { cwd: copy }));
   };
   await same(mount);
@@ -136,7 +140,7 @@ test("[CRED-14] a killed rewrite resumes, and afterwards no intermediate data ke
   const fill = (name: string) => [
     "-e",
     "-c",
-    `for i in 1 2 3 4 5 6; do head -c 3000000 /dev/urandom > ${name}$i; ln -s $i ${name}-link$i; done; sync`,
+    `for i in 1 2 3 4 5 6; do head -c 3000000 /dev/urandom > ${name}$i; ln -s $i ${name}-link$i; done; sync .`,
   ];
   await runOk("bash", fill("a"), { cwd: mount.path });
   await runOk(KISEKI, await rotateArgs(node));
@@ -210,7 +214,7 @@ test("[CRED-7] open files keep working when their chunks have been rewritten and
   const node = await startNode("--gc-grace", "1");
   const mount = await TestMount.mount(node, { args: ["-o", "cache_mode=bypass"] });
   const directory = tempDirectory("rewrite-");
-  const PREPARE = `for n in read shared written deleted; do head -c 9000000 /dev/urandom > "$1/$n"; cp "$1/$n" .; done; sync`;
+  const PREPARE = `for n in read shared written deleted; do head -c 9000000 /dev/urandom > "$1/$n"; cp "$1/$n" .; done; sync .`;
   await runOk("bash", ["-e", "-c", PREPARE, "prepare", directory], { cwd: mount.path });
   const holder = new Dialog("bash", ["-c", 'cd "$1" && exec python3 -c "$2"', "holder", mount.path, HOLDER]);
   expect(await holder.line()).toBe("held");
@@ -229,7 +233,7 @@ test("[CRED-7] open files keep working when their chunks have been rewritten and
 test("[CRED-14] an interrupted rewrite finishes its current work, and prints how to resume", async () => {
   const node = await startNode();
   const mount = await TestMount.mount(node);
-  await runOk("bash", ["-e", "-c", "for i in 1 2 3 4 5 6 7 8; do head -c 3000000 /dev/urandom > $i; done; sync"], { cwd: mount.path });
+  await runOk("bash", ["-e", "-c", "for i in 1 2 3 4 5 6 7 8; do head -c 3000000 /dev/urandom > $i; done; sync ."], { cwd: mount.path });
   const child = Bun.spawn([KISEKI, ...(await rotateArgs(node, "--rewrite", "--rate", "500K"))], {
     env: cleanEnvironment(),
     stdio: ["ignore", "pipe", "pipe"],
@@ -251,7 +255,7 @@ test("[CRED-14] an interrupted rewrite finishes its current work, and prints how
 test("[CRED-14] corrupt files are reported and skipped, and do not stop the rewrite", async () => {
   const node = await startNode();
   const mount = await TestMount.mount(node);
-  await runOk("bash", ["-e", "-c", "echo good > good; echo bad > bad; head -c 3000000 /dev/urandom > lost; sync"], { cwd: mount.path });
+  await runOk("bash", ["-e", "-c", "echo good > good; echo bad > bad; head -c 3000000 /dev/urandom > lost; sync ."], { cwd: mount.path });
   const inoOf = async (name: string) => Number(await runOk("stat", ["-c", "%i", name], { cwd: mount.path }));
   const ino = await inoOf("bad");
   const lost = await inoOf("lost");
