@@ -5,7 +5,7 @@
  */
 
 import { afterAll, expect, test } from "bun:test";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { howToRepeat, PARTITIONS, SEED } from "../random/settings.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
@@ -18,6 +18,10 @@ const MEMBERS = ["x", "y", "z"];
 const CLIENT = "client";
 /** Longer than an owner's lease in etcd, shorter than a mount's with its node. */
 const FAULT_MS = 3_500;
+/** The application runs at full speed for this long at either end of a partition, so that the change meets requests in flight. */
+const EDGE_MS = 200;
+/** Between the edges, the cluster only waits for its timers, and the application pauses after each iteration. */
+const PAUSE_SECONDS = 0.15;
 const LOSS_PERCENT = 5;
 /** In each direction. */
 const DELAY_MS = 100;
@@ -35,8 +39,8 @@ const WAYS = ["there", "back", "both"] as const;
 
 /** Writes its iteration count to a file, until a stop file exists. */
 const PROGRAM = `
-import os, sys
-here, there, count, stop = sys.argv[1:]
+import os, sys, time
+here, there, count, slow, stop = sys.argv[1:]
 n = 0
 while not os.path.exists(stop):
     n += 1
@@ -48,6 +52,7 @@ while not os.path.exists(stop):
     names = sorted(name for name in os.listdir(there) if name.startswith("name-"))
     if names != [f"name-{n}"]: sys.exit(f"after {n} there is {names}")
     with open(count, "w") as file: file.write(str(n))
+    if os.path.exists(slow): time.sleep(${PAUSE_SECONDS})
 `;
 
 afterAll(cleanUp);
@@ -62,8 +67,8 @@ test(
     const mount = await TestMount.mount(cluster, { host: network.host(CLIENT) });
     const reader = await TestMount.mount(cluster, { host: network.host("reader") });
     const directory = tempDirectory("partitions-");
-    const [count, stop] = [join(directory, "count"), join(directory, "stop")];
-    const program = run("python3", ["-c", PROGRAM, mount.path, reader.path, count, stop], { timeoutMs: TIMEOUT_MS });
+    const [count, slow, stop] = [join(directory, "count"), join(directory, "slow"), join(directory, "stop")];
+    const program = run("python3", ["-c", PROGRAM, mount.path, reader.path, count, slow, stop], { timeoutMs: TIMEOUT_MS });
     let ended = false;
     const end = (): void => {
       ended = true;
@@ -104,7 +109,11 @@ test(
         };
       }
       const before = rounds();
-      await Bun.sleep(FAULT_MS);
+      await Bun.sleep(EDGE_MS);
+      if (pair !== undefined) writeFileSync(slow, "");
+      await Bun.sleep(FAULT_MS - 2 * EDGE_MS);
+      rmSync(slow, { force: true });
+      await Bun.sleep(EDGE_MS);
       console.log(`${what}: ${rounds() - before} rounds meanwhile`);
       await end();
       await goesOn(what);

@@ -31,7 +31,7 @@ test.each([[OLD_VERSION, "49f8500"], ...(IS_LONG ? LONG_RELEASES : []), ["0.6.0"
     const node = await TestNode.start({ binary: old });
     const site = await Site.start(node, old);
     for (const [step, binary] of Object.entries({ upgrade: KISEKI, rollback: old, "second upgrade": KISEKI })) {
-      await restart(node, binary);
+      await site.underLoad(() => restart(node, binary));
       await site.expectWorking(`the node's ${step}`);
     }
     await site.replaceMounts(version);
@@ -51,8 +51,9 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
     const status = await cluster.status();
     expect({ after, versions: status?.nodes.map(({ version }) => version), format: status?.format }).toEqual({ after, versions, format });
   };
+  const drain = (name: string): Promise<string> => site.underLoad(() => cluster.command("drain", name));
   const roll = async (name: string, binary: string): Promise<void> => {
-    await cluster.command("drain", name);
+    await drain(name);
     await restart(cluster.node(name), binary);
   };
   const mixed = { current: 3, available: 3 };
@@ -65,7 +66,7 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   await expectState("upgrading a", [VERSION, OLD_VERSION, VERSION], mixed);
 
   // An old node that lost its disk fetches them from new ones. While it is down, it still prevents the switch.
-  await cluster.command("drain", "b");
+  await drain("b");
   await cluster.node("b").stop();
   expect(await upgrade()).toMatchObject({ status: 1, stderr: expect.stringContaining("by node b (0.1.0, down): ") });
   rmSync(cluster.node("b").dataDir, { recursive: true });
@@ -73,8 +74,8 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   await expectState("rebuilding b", [VERSION, OLD_VERSION, VERSION], mixed);
 
   // The old node takes over from a new one, with the log that the new one wrote.
-  await cluster.command("drain", "a");
-  await cluster.command("drain", "c");
+  await drain("a");
+  await drain("c");
   expect(await cluster.owner()).toBe("b");
   await restart(cluster.node("a"), KISEKI);
   await restart(cluster.node("c"), OLD);
@@ -90,7 +91,7 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   expect(table).toMatch(new RegExp(`^NODE .* VERSION .*\\na .* ${VERSION} .*\\n`));
   expect(table).toContain("cluster format 3; all nodes support 4: run kiseki cluster upgrade\n");
   expect(await upgrade("--dry-run")).toMatchObject({ status: 0, stdout: expect.stringContaining("would be raised from 3 to 4") });
-  expect(await upgrade()).toMatchObject({ status: 0, stdout: expect.stringContaining("was raised from 3 to 4") });
+  expect(await site.underLoad(upgrade)).toMatchObject({ status: 0, stdout: expect.stringContaining("was raised from 3 to 4") });
   expect(await upgrade()).toMatchObject({ status: 0, stdout: expect.stringContaining("already has format 4") });
   await expect(roll("c", OLD)).rejects.toThrow("format 4, and this kiseki reads format 3: use a newer kiseki");
   await restart(cluster.node("c"), KISEKI);

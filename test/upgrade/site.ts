@@ -4,10 +4,13 @@ import { join } from "node:path";
 import { VERSION } from "#common/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { KISEKI, run, runOk, TestMount } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { Writer } from "./writer.ts";
 
 const REPLACE_TIMEOUT_MS = 120_000;
+/** A slow writer notices within this time that it should speed up. */
+const SPEED_UP_MS = 60;
 const DATASET = "/dataset";
 
 type Store = Parameters<typeof TestMount.mount>[0];
@@ -65,9 +68,20 @@ export class Site {
     return [this.#old, this.#current];
   }
 
+  /** Runs a step with the writers at their full pace. Between such steps they write slowly, except in a long run. */
+  async underLoad<T>(step: () => Promise<T>): Promise<T> {
+    for (const writer of this.#writers) writer.speedUp();
+    await Bun.sleep(SPEED_UP_MS);
+    try {
+      return await step();
+    } finally {
+      if (!IS_LONG) for (const writer of this.#writers) writer.slowDown();
+    }
+  }
+
   /** The writers continue, the locks hold, and each mount sees what the other one has just closed. */
   async expectWorking(after: string): Promise<void> {
-    await Promise.all(this.#writers.map((writer) => writer.expectProgress(after)));
+    await this.underLoad(() => Promise.all(this.#writers.map((writer) => writer.expectProgress(after))));
     for (const lock of this.#locks) await lock.expectHeld();
     for (const [from, to] of [
       [this.#old, this.#current],
@@ -85,7 +99,7 @@ export class Site {
     // Both mounts first connected to an old node, which may have been unable to hand over locks.
     for (const mount of [this.#old, this.#current]) {
       const { pid } = mount;
-      const replaced = await run(KISEKI, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS });
+      const replaced = await this.underLoad(() => run(KISEKI, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS }));
       const hasPlaintextPool = mount === this.#old && Bun.semver.satisfies(oldVersion, "<0.6.0");
       const stderr = hasPlaintextPool ? expect.stringMatching(/^kiseki: warning: cache pool \w+ is not encrypted.*\n$/) : "";
       expect(replaced).toMatchObject({ status: 0, stderr });

@@ -1,6 +1,7 @@
 """Writes to a mount until MIRROR.stop exists, and repeats every change in the local directory MIRROR.
 
 Usage: writer.py DIRECTORY MIRROR SEED. The size of MIRROR.steps counts the finished steps.
+While MIRROR.slow exists, it pauses longer between steps.
 Any error or wrong byte ends it with a traceback.
 """
 
@@ -16,6 +17,8 @@ FILES = 40
 LARGE_BYTES = 9_000_000
 # Leaves the processor to the nodes, whose leases must not expire on a small machine.
 PAUSE_SECONDS = 0.05
+# A long pause consists of short ones, so that it ends soon after MIRROR.slow is deleted.
+SLOW_PAUSES = 12
 
 
 def main(directory: Path, mirror: Path, chance: random.Random) -> None:
@@ -45,7 +48,10 @@ def main(directory: Path, mirror: Path, chance: random.Random) -> None:
         offset = chance.randrange(LARGE_BYTES)
         assert os.pread(large[0], 200_000, offset) == os.pread(large[1], 200_000, offset), offset
         os.write(steps, b".")
-        time.sleep(PAUSE_SECONDS)
+        for _ in range(SLOW_PAUSES):
+            time.sleep(PAUSE_SECONDS)
+            if not Path(f"{mirror}.slow").exists():
+                break
     for fd in (large[0], logs[0]):
         os.fsync(fd)
         os.close(fd)

@@ -1,6 +1,6 @@
 /** An application that keeps writing through an upgrade: writer.py. */
 import { expect } from "bun:test";
-import { readFileSync, statSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
@@ -29,6 +29,15 @@ export class Writer {
 
   get #errors(): string {
     return readFileSync(`${this.#mirror}.errors`, "utf8");
+  }
+
+  /** Makes the writer pause longer between its steps, until speedUp(). */
+  slowDown(): void {
+    writeFileSync(`${this.#mirror}.slow`, "");
+  }
+
+  speedUp(): void {
+    rmSync(`${this.#mirror}.slow`, { force: true });
   }
 
   /** Waits until it has done more work, without an error. */
