@@ -19,7 +19,7 @@ let cluster: TestCluster;
 
 beforeAll(async () => {
   // A node that stalls for 2 s keeps this lease, so only the tests cause failovers.
-  cluster = await TestCluster.start({ etcd: { members: 3 }, init: ["--lease", "3s"] });
+  cluster = await TestCluster.start({ init: ["--lease", "3s"] });
 }, TIMEOUT_MS);
 afterAll(cleanUp);
 
@@ -42,11 +42,9 @@ async function whileWriting(mount: TestMount, directory: string, work: () => Pro
   await runOk("touch", [`${path}/stop`]);
   const { status, stdout, stderr } = await writing;
   expect({ status, stderr }).toEqual({ status: 0, stderr: "" });
-  const read = await runOk("sh", [
-    "-c",
-    `cd "${path}" && for i in $(seq ${stdout.trim()}); do [ "$(cat $i)" = $i ] || echo $i is wrong; done`,
-  ]);
-  expect(read).toBe("");
+  const written = Number(stdout);
+  const read = await runOk("sh", ["-c", `cd "${path}" && seq ${written} | xargs grep -aH ""`]);
+  expect(read).toBe(Array.from({ length: written }, (_, i) => `${i + 1}:${i + 1}\n`).join(""));
 }
 
 test(

@@ -1,5 +1,5 @@
 /** kiseki backup of a running node, kiseki restore on an empty machine, and kills in the middle of both. */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -8,7 +8,7 @@ import { grantsOf, issueGrant } from "../support/node/grants.ts";
 import { withholdLastChunk } from "../support/node/withheld-chunk.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 /** Enough chunks to interrupt the command partway. */
 const FILES = 32;
@@ -155,7 +155,7 @@ test("[BACKUP-1] a backup holds a prefix of a sequence of created files", async 
   expect(names.length).toBeGreaterThan(50);
   expect(names).toEqual(names.map((_, i) => i));
   // The last file may be empty: created, but not yet written.
-  const text = await runOk("bash", ["-c", `cd ${later.path}; for i in $(seq 0 ${names.length - 2}); do cat $i; done`]);
+  const text = await runOk("bash", ["-c", `cd ${later.path}; seq 0 ${names.length - 2} | xargs cat`]);
   expect(text).toBe(
     names
       .slice(0, -1)

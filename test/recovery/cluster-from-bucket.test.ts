@@ -1,21 +1,24 @@
 /** A cluster loses etcd and all node disks, and comes back from the metadata backup in its bucket. */
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
-import { TestCeph } from "../support/stores/ceph.ts";
+import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "./site.ts";
 
+let s3: TestS3;
+beforeAll(async () => {
+  s3 = await TestS3.start();
+}, S3_START_MS);
 afterAll(cleanUp);
 
 test("[BACKUP-5, BACKUP-9] with etcd and all disks lost, a new node is refused, and the bucket recovers the cluster", async () => {
-  const ceph = await TestCeph.start();
-  const env = ceph.s3Environment;
-  const site = await Site.create([], `s3://${ceph.settings.S3_BUCKET}/lost`);
-  const access = ["--s3-endpoint", ceph.settings.S3_ENDPOINT];
+  const env = s3.environment;
+  const site = await Site.create([], `s3://${s3.bucket}/lost`);
+  const access = ["--s3-endpoint", s3.direct.endpoint];
   const port = await freePort();
   const node = await TestNode.start({ args: [...site.as("a"), ...access, "--metadata-backup-interval", "1s", "--http", `${port}`], env });
   const credentials = await node.credentials("t");

@@ -264,6 +264,7 @@ test("the migration survives kills of either side, in bounded disk space and mem
     status: 0,
     stderr: "",
   });
+  clearInterval(sampler);
   expect(bytesPeak).toBeLessThan(1.5 * bytesBefore);
 
   const mount = await mountBoth(node.addr, KISEKI);

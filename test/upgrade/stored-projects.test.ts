@@ -32,7 +32,6 @@ test.each([
     return tree;
   };
 
-  expect(await treeOf("acme")).toEqual(fixture.expectedTree("acme"));
   expect(await treeOf("acme", "--namespace", "renamed")).toEqual(fixture.expectedTree("acme", "scratch"));
   expect(await treeOf("reader")).toEqual(fixture.expectedTree("acme", "filled"));
   expect(await treeOf("job", "--namespace", "scratch")).toEqual(fixture.expectedTree("acme", "scratch"));
@@ -57,6 +56,7 @@ test.each([
   expect(perNamespace).toMatchObject([{ namespace: "default", bytes: { limit: 2 ** 30 }, inodes: { limit: 1_000 } }]);
   await runOk(KISEKI, ["umount", point]);
   await runOk(KISEKI, mount("acme"));
+  expect(await describeMounted(point)).toEqual(fixture.expectedTree("acme"));
   expect(fixture.expectedTrash("acme")).toHaveLength(5);
   expect((await describeMounted(`${point}/.kiseki/trash`)).filter(isFile)).toEqual(fixture.expectedTrash("acme"));
   const restore = `
