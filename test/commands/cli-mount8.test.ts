@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 
 const HELPERS = ["/sbin/mount.kiseki", "/sbin/mount.fuse.kiseki"];
@@ -146,46 +147,62 @@ test("remount changes only the named options, through mount(8) with and without 
 
 /**
  * The options of mount(8), "FILESYSTEM-INDEPENDENT MOUNT OPTIONS", and of docs/use/MOUNT.md. Each has the text that mountinfo must show,
- * and the text that it must not.
+ * and the text that it must not. The options of a group affect different flags, so one mount checks them all.
  */
-const WORDS: readonly (readonly [word: string, shows: string | null, hides: string | null])[] = [
-  ["async", null, null],
-  ["atime", "noatime", "relatime"],
-  ["noatime", "noatime", null],
-  ["auto", "noatime", "relatime"],
-  ["noauto", null, null],
-  ["defaults", "rw", "nosuid"],
-  ["dev", null, "nodev"],
-  ["nodev", "nodev", null],
-  ["diratime", null, "nodiratime"],
-  ["nodiratime", null, null],
-  ["exec", null, "noexec"],
-  ["noexec", "noexec", null],
-  ["group", "nosuid", null],
-  ["nofail", null, null],
-  ["relatime", "noatime", "relatime"],
-  ["norelatime", null, null],
-  ["strictatime", "noatime", "relatime"],
-  ["nostrictatime", null, null],
-  ["lazytime", null, null],
-  ["nolazytime", null, null],
-  ["suid", null, "nosuid"],
-  ["nosuid", "nosuid", null],
-  ["owner", "nosuid", null],
-  ["_netdev", null, null],
-  ["ro", "ro", "rw"],
-  ["rw", "rw", null],
-  ["user", "noexec", null],
-  ["nouser", null, null],
-  ["users", "noexec", null],
-  ["x-anything", null, null],
-  ["X-anything", null, null],
-  ["sync", "sync", null],
-  ["dirsync", "dirsync", null],
-  ["silent", null, null],
-  ["loud", null, null],
-  ["noiversion", null, null],
-  ["nomand", null, null],
+const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides: string | null])[][] = [
+  [
+    ["defaults", "rw", "nosuid"],
+    ["atime", "noatime", "relatime"],
+    ["async", null, null],
+    ["nofail", null, null],
+  ],
+  [
+    ["group", "nosuid", null],
+    ["noatime", "noatime", null],
+    ["diratime", null, "nodiratime"],
+    ["lazytime", null, null],
+  ],
+  [
+    ["owner", "nosuid", null],
+    ["relatime", "noatime", "relatime"],
+    ["nodiratime", null, null],
+    ["silent", null, null],
+  ],
+  [
+    ["user", "noexec", null],
+    ["norelatime", null, null],
+    ["sync", "sync", null],
+    ["x-anything", null, null],
+  ],
+  [
+    ["users", "noexec", null],
+    ["strictatime", "noatime", "relatime"],
+    ["dirsync", "dirsync", null],
+    ["X-anything", null, null],
+  ],
+  [
+    ["suid", null, "nosuid"],
+    ["nodev", "nodev", null],
+    ["exec", null, "noexec"],
+    ["nostrictatime", null, null],
+    ["loud", null, null],
+  ],
+  [
+    ["nosuid", "nosuid", null],
+    ["dev", null, "nodev"],
+    ["ro", "ro", "rw"],
+    ["auto", "noatime", "relatime"],
+    ["nolazytime", null, null],
+  ],
+  [
+    ["noexec", "noexec", null],
+    ["rw", "rw", null],
+    ["noauto", null, null],
+    ["nouser", null, null],
+    ["_netdev", null, null],
+    ["noiversion", null, null],
+    ["nomand", null, null],
+  ],
 ];
 
 test("each generic option of mount(8) is accepted through mount(8), fstab and kiseki mount", async () => {
@@ -193,28 +210,29 @@ test("each generic option of mount(8) is accepted through mount(8), fstab and ki
   const direct = ["--data-addr", node.addr, "--tenant", "t", "--credentials", credentials];
   const [byMount, byFstab, byKiseki] = [mountpoint(), mountpoint(), mountpoint()];
   const fstab = join(directory, "fstab-word");
-  const ways: [way: string, path: string, mount: (word: string) => Promise<unknown>][] = [
-    ["mount(8)", byMount, (word) => runOk("mount", ["-t", "kiseki", source, byMount, "-o", options(word)])],
+  const ways: [way: string, path: string, mount: (words: string) => Promise<unknown>][] = [
+    ["mount(8)", byMount, (words) => runOk("mount", ["-t", "kiseki", source, byMount, "-o", options(words)])],
     ["fstab", byFstab, () => runOk("mount", ["--fstab", fstab, byFstab])],
     [
       "kiseki mount",
       byKiseki,
-      (word) => runOk(KISEKI, ["mount", byKiseki, ...direct, "-o", `${word},log_file=${join(directory, "words.log")}`]),
+      (words) => runOk(KISEKI, ["mount", byKiseki, ...direct, "-o", `${words},log_file=${join(directory, "words.log")}`]),
     ],
   ];
-  for (const [index, [word, shows, hides]] of WORDS.entries()) {
-    writeFileSync(fstab, `${source}  ${byFstab}  kiseki  ${options(word)}  0  0\n`);
-    // mount(8) and fstab reach the same helper, so a short run alternates between them.
-    const chosen = process.env.KISEKI_TEST_LONG === "1" ? ways : ways.toSpliced(index % 2, 1);
+  for (const group of IS_LONG ? WORD_GROUPS.flat().map((alone) => [alone]) : WORD_GROUPS) {
+    const words = group.map(([word]) => word).join();
+    writeFileSync(fstab, `${source}  ${byFstab}  kiseki  ${options(words)}  0  0\n`);
     await Promise.all(
-      chosen.map(async ([way, path, mount]) => {
-        await mount(word);
+      ways.map(async ([way, path, mount]) => {
+        await mount(words);
         // The per-mount options and the filesystem's options.
         const [, , , , , own, ...rest] = mountinfo(path).split(" ");
         const flags = `${own},${rest.at(-1)}`.split(",");
-        // kiseki mount is nosuid,nodev unless root says otherwise.
-        const hidden = hides !== null && own?.split(",").includes(hides) && !(way === "kiseki mount" && word === "defaults");
-        expect({ word, way, shows: shows === null || flags.includes(shows), hidden }).toEqual({ word, way, shows: true, hidden: false });
+        for (const [word, shows, hides] of group) {
+          // kiseki mount is nosuid,nodev unless root says otherwise.
+          const hidden = hides !== null && own?.split(",").includes(hides) && !(way === "kiseki mount" && word === "defaults");
+          expect({ word, way, shows: shows === null || flags.includes(shows), hidden }).toEqual({ word, way, shows: true, hidden: false });
+        }
         await runOk("umount", [path]);
       }),
     );

@@ -54,14 +54,14 @@ afterAll(async () => {
 });
 
 test("every command's help has an example", () => {
-  const commands = (path: string[]): string[][] => {
+  const withoutExample = (path: string[]): string[][] => {
     const { out } = kiseki(...path, "--help");
     const listed = out.match(/^[\w ]*commands:\n(?:.+\n)+/gim)?.join("") ?? "";
     const names = [...listed.matchAll(/^ {2}([a-z]\S*)/gm)].flatMap(([, name = ""]) => (name === "help" ? [] : [name]));
-    return names.length === 0 ? [path] : names.flatMap((name) => commands([...path, name]));
+    if (names.length > 0) return names.flatMap((name) => withoutExample([...path, name]));
+    return /^Examples?\b/m.test(out) ? [] : [path];
   };
-  const without = commands([]).filter((path) => !/^Examples?\b/m.test(kiseki(...path, "--help").out));
-  expect(without).toEqual([]);
+  expect(withoutExample([])).toEqual([]);
 });
 
 test("--version and --help", () => {

@@ -1,11 +1,13 @@
 /** The surface of the command line: commands, arguments, flags, variables and -o words. */
 import { run } from "../support/run.ts";
 
+/** Follows a word that needs a value, because the parser stops at a missing one. */
+const ANY_VALUE = "=any";
 /** -o words that the help does not spell out: those of mount(8), and aliases. */
 const UNLISTED_WORDS = `
   rw dev nodev suid nosuid exec noexec atime noatime relatime norelatime strictatime nostrictatime diratime nodiratime sync async dirsync
   user users owner group defaults auto noauto nouser nousers noowner nogroup _netdev nofail lazytime nolazytime silent loud nomand noiversion
-  user=name helper=name uhelper=name x-systemd.automount X-mount.mkdir comment=text pool_id nowsync`;
+  user=name helper=name uhelper=name x-systemd.automount X-mount.mkdir comment=text pool_id${ANY_VALUE} nowsync`;
 
 /** The first column of the sections of commander's help whose heading matches. */
 function termsOf(help: string, heading: RegExp): string[] {
@@ -45,13 +47,20 @@ export async function commandEntries(binary: string, path: readonly string[] = [
   return entries;
 }
 
-/** Tries each word on a mountpoint that does not exist, so nothing is mounted. `entries`: those of commandEntries. */
+/** Tries the words on a mountpoint that does not exist, so nothing is mounted. `entries`: those of commandEntries. */
 export async function mountWordEntries(binary: string, entries: readonly string[]): Promise<string[]> {
-  const isKnown = async (word: string): Promise<boolean> =>
-    !(await run(binary, ["mount", "/nonexistent/mountpoint", "-o", word])).stderr.includes("unknown mount option");
-  if (await isKnown("no_such_word")) throw new Error("an unknown -o word is not reported as expected, so known words cannot be told apart");
-  const ofFlags = entries.flatMap((entry) => /^flag kiseki mount --([\w-]+)(?: VALUE)?$/.exec(entry)?.[1]?.replaceAll("-", "_") ?? []);
-  const known: string[] = [];
-  for (const word of [...ofFlags, ...UNLISTED_WORDS.trim().split(/\s+/)]) if (await isKnown(word)) known.push(`mount-option ${word}`);
-  return known;
+  const unknownAmong = async (words: readonly string[]): Promise<string | undefined> => {
+    const { stderr } = await run(binary, ["mount", "/nonexistent/mountpoint", "-o", words.join()]);
+    return words.find((word) => stderr.includes(`-o ${word}: unknown mount option`));
+  };
+  const ofFlags = entries.flatMap((entry) => {
+    const [, flag, value] = /^flag kiseki mount --([\w-]+)( VALUE)?$/.exec(entry) ?? [];
+    return flag === undefined ? [] : [flag.replaceAll("-", "_") + (value === undefined ? "" : ANY_VALUE)];
+  });
+  const known = new Set([...ofFlags, ...UNLISTED_WORDS.trim().split(/\s+/)]);
+  for (let word = await unknownAmong([...known]); word !== undefined; word = await unknownAmong([...known])) known.delete(word);
+  // Any other error would have hidden the words after it, and so would hide this last one.
+  if ((await unknownAmong([...known, "no_such_word"])) === undefined)
+    throw new Error("an unknown -o word is not reported as expected, so known words cannot be told apart");
+  return [...known].map((word) => `mount-option ${word.replace(ANY_VALUE, "")}`);
 }

@@ -90,7 +90,7 @@ async function observeMount(): Promise<void> {
   await json("debug", "mnt --out debug.tar.gz");
   await json("clients", NODE);
   // Their lists have entries only while something happens.
-  const load = Bun.spawn(["sh", "-c", "while [ ! -e stop ]; do echo x > mnt/busy; sync mnt/busy; cat mnt/busy; done"], {
+  const load = Bun.spawn(["sh", "-c", "while [ ! -e stop ]; do echo x > mnt/busy; sync mnt/busy; cat mnt/busy; sleep 0.05; done"], {
     stdout: "ignore",
   });
   const isFilled = (text: string): boolean => !text.includes("[]");

@@ -6,7 +6,7 @@ import { tempDirectory } from "../support/resources.ts";
 import { run } from "../support/run.ts";
 
 export const LIST = join(import.meta.dir, "surface.txt");
-/** Some 300 short commands, on a loaded machine. */
+/** Some 200 short commands, on a loaded machine. */
 export const OBSERVE_TIMEOUT_MS = 600_000;
 
 /** Commands without arguments, such as `kiseki status`, look at the whole machine: they must find only this node and this mount. */
