@@ -1,9 +1,11 @@
 /** The life cycle of credentials: renewal, revocation, adding and removing a passphrase, and the node's renewal of its own certificate. */
 
 import { afterEach, expect, test } from "bun:test";
-import { X509Certificate } from "node:crypto";
+import { randomBytes, X509Certificate } from "node:crypto";
 import { chmodSync, copyFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { xchacha20poly1305 } from "@noble/ciphers/chacha.js";
+import { argon2id } from "hash-wasm";
 import { issueNode, issueTenant } from "#common/pki/certificates.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -11,6 +13,11 @@ import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirect
 afterEach(cleanUp);
 
 const DAY_MS = 86_400_000;
+/** The lowest cost that a credentials file may name. With the default cost, each attempt takes over a second. */
+const CHEAP_ARGON2ID = { memoryKib: 8_192, passes: 1, lanes: 1 };
+const SALT_BYTES = 16;
+const NONCE_BYTES = 24;
+const KEY_BYTES = 32;
 
 const pki = (node: TestNode) => join(node.dataDir, "pki");
 const list = (node: TestNode, file: string) => run(KISEKI, ["namespace", "list", "--data-addr", node.addr, "--credentials", file]);
@@ -21,6 +28,17 @@ function copyWith(file: string, fields: object): string {
   const copy = join(tempDirectory("copy-"), "credentials.json");
   writeFileSync(copy, JSON.stringify({ ...JSON.parse(readFileSync(file, "utf8")), ...fields }), { mode: 0o600 });
   return copy;
+}
+
+async function copyWithCheapPassphrase(file: string, password: string): Promise<string> {
+  const { cluster, tenant, kek } = JSON.parse(readFileSync(file, "utf8"));
+  const [salt, nonce] = [randomBytes(SALT_BYTES), randomBytes(NONCE_BYTES)];
+  const { memoryKib: memorySize, passes: iterations, lanes: parallelism } = CHEAP_ARGON2ID;
+  const key = await argon2id({ password, salt, memorySize, iterations, parallelism, hashLength: KEY_BYTES, outputType: "binary" });
+  const context = Buffer.from(JSON.stringify(["kiseki kek v1", cluster, tenant]));
+  const ciphertext = xchacha20poly1305(key, nonce, context).encrypt(Buffer.from(kek, "base64")).toBase64();
+  const sealedKek = { argon2id: CHEAP_ARGON2ID, salt: salt.toBase64(), nonce: nonce.toBase64(), ciphertext };
+  return copyWith(file, { kek: undefined, sealedKek });
 }
 
 test("[CRED-1, CRED-2, CRED-11] renewed credentials decrypt the same data; the old ones work until they are revoked, which ends their mounts within seconds", async () => {
@@ -99,7 +117,6 @@ test("[CRED-3] a passphrase is set, changed and removed; the data stays the same
     stderr: expect.stringContaining("wrong passphrase"),
   });
   expect(await change("--passphrase-file", passphrase("one"), "--new-passphrase-file", passphrase("two"))).toMatchObject({ status: 0 });
-  expect(await read("--passphrase-file", passphrase("two"))).toBe("kept\n");
   // Renewal needs no passphrase, and keeps the existing one.
   await runOk(KISEKI, ["tenant", "renew", "t", "--ca", pki(node), "--credentials", file]);
   expect(await read("--passphrase-file", passphrase("two"))).toBe("kept\n");
@@ -111,10 +128,7 @@ test("[CRED-3] a passphrase is set, changed and removed; the data stays the same
 
 test("[CRED-3] a terminal prompts for the current passphrase, and only if it is right twice for the new one", async () => {
   const node = await TestNode.start();
-  const file = await node.credentials("t");
-  const old = join(tempDirectory("passphrases-"), "old");
-  writeFileSync(old, "old words\n", { mode: 0o600 });
-  await runOk(KISEKI, ["tenant", "passphrase", file, "--new-passphrase-file", old]);
+  const file = await copyWithCheapPassphrase(await node.credentials("t"), "old words");
   // Types each line after its prompt.
   const dialog = `
 import os, pty, sys

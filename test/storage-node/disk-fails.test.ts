@@ -3,7 +3,7 @@
  * never acknowledges a write that the disk has failed.
  * The kernel reports such a failure only once, drops the unwritten pages, and lets the next fdatasync(2) succeed.
  */
-import { afterAll, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { type Appended, expectIntact, Writers } from "../random/writers.ts";
@@ -12,7 +12,7 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/har
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { type DiskRange, FailingDisk } from "../support/node/disk.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 const DISK = "192M";
 const WRITERS = 3;

@@ -4,6 +4,7 @@ import { readdirSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { connect as connectClient, identityIn } from "../support/node/modified-client.ts";
 
 afterAll(cleanUp);
 
@@ -25,8 +26,10 @@ async function strangers(node: TestNode, count: number, localAddress: string): P
 
 test("[NODE-4] with a limit of 256 open files, a node handles more namespaces than that, idle unauthenticated peers, and a restart", async () => {
   const node = await TestNode.start({ openFiles: OPEN_FILES });
-  const args = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
-  for (let i = 0; i < NAMESPACES; i++) await runOk(KISEKI, ["namespace", "create", `n${i}`, ...args]);
+  const client = await connectClient(node.addr, identityIn(await node.credentials("t")));
+  for (let i = 0; i < NAMESPACES; i++) await client.call("namespaceCreate", { name: `n${i}` });
+  await client.call("bye", {});
+  await client.close();
   const all = await TestMount.mount(node, { namespace: "all" });
   await runOk("bash", ["-c", `for i in $(seq 0 ${NAMESPACES - 1}); do echo $i > n$i/file; done`], { cwd: all.path });
   const descriptors = () => readdirSync(`/proc/${node.pid}/fd`).length;
