@@ -11,8 +11,9 @@ import { startEtcd, testClusterFile } from "#node/cluster/testing/etcd.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import type { StorageNodeOptions } from "#node/node-storage.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
-import { DEADLINE_MS, until } from "../support/deadline.ts";
+import { DEADLINE_MS } from "../support/deadline.ts";
 import { KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
+import { untilHousekeeping } from "./housekeeping.ts";
 
 /** Node names, in the order in which the tenant prefers them as replicas. */
 export const [FIRST, SECOND, THIRD] = ranked("t", ["a", "b", "c"]);
@@ -24,11 +25,13 @@ export class ChangingCluster implements AsyncDisposable {
   readonly file: ClusterFile;
   readonly #directory: string;
   readonly #etcd: EtcdClient;
+  readonly #killEtcd: () => void;
   /** The size of each record that was written, by namespace. */
   readonly #written = new Map<string, number[]>();
   #tls: ReturnType<TestNode["identity"]> | undefined;
 
-  private constructor(directory: string, file: ClusterFile) {
+  private constructor(directory: string, file: ClusterFile, killEtcd: () => void) {
+    this.#killEtcd = killEtcd;
     this.#directory = directory;
     this.file = file;
     this.#etcd = etcdOf(file);
@@ -41,7 +44,8 @@ export class ChangingCluster implements AsyncDisposable {
     const etcd = await startEtcd(join(directory, "etcd"), etcdArgs);
     const endNow = (): void => etcd.process.kill("SIGKILL");
     onCleanUp({ end: endNow, endNow });
-    const cluster = new ChangingCluster(directory, { ...(await testClusterFile(etcd.url, directory, replicas)), leaseSeconds: 60 });
+    const file = { ...(await testClusterFile(etcd.url, directory, replicas)), leaseSeconds: 60 };
+    const cluster = new ChangingCluster(directory, file, endNow);
     await cluster.start(name);
     await cluster.withClient((client) => client.call("keyPut", { epoch: 1, wrapped: new Uint8Array(60) }));
     await cluster.write();
@@ -116,7 +120,7 @@ export class ChangingCluster implements AsyncDisposable {
   }
 
   untilTruncated(): Promise<void> {
-    return until(async () => (await this.keys("~log/")).length === 0, "the logs to be truncated");
+    return untilHousekeeping(async () => (await this.keys("~log/")).length === 0, "the logs to be truncated");
   }
 
   async problems(): Promise<string> {
@@ -124,7 +128,7 @@ export class ChangingCluster implements AsyncDisposable {
   }
 
   untilComplete(): Promise<void> {
-    return until(async () => !/needs|no node serves/.test(await this.problems()), "all replicas to be complete");
+    return untilHousekeeping(async () => !/needs|no node serves/.test(await this.problems()), "all replicas to be complete");
   }
 
   command(...args: string[]): ReturnType<typeof run> {
@@ -134,5 +138,6 @@ export class ChangingCluster implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const name of [...this.nodes.keys()]) await this.stop(name);
     this.#etcd.close();
+    this.#killEtcd();
   }
 }

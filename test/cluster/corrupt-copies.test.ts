@@ -3,18 +3,31 @@ import { afterEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { readClusterFile } from "#node/cluster/cluster-file.ts";
+import { type ClusterReport, reportCluster } from "#node/cluster/status/report.ts";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../support/harness.ts";
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
+import { untilHousekeeping } from "./housekeeping.ts";
 
 afterEach(cleanUp);
 
 const FOUND = "a metadata record fails its checksum";
 const REPLACED = "this node has a new copy of the namespace";
 const [OLD, NEW] = [0, 1].map(() => randomBytes(INLINE_BYTES / 2).toString("hex"));
+/** A node begins its scrub 10 s after its start. */
+const BEFORE_SCRUB_MS = 8_000;
+
+/** Waits without running `kiseki cluster status` for each check. */
+function untilReported({ file }: TestCluster, holds: (report: ClusterReport) => boolean, what: string): Promise<void> {
+  return untilHousekeeping(() => reportCluster(readClusterFile(file)).then(holds, () => false), what);
+}
+
+const isHealthy = ({ problems }: ClusterReport): boolean => problems.length === 0;
+const isReplicated = ({ tenants }: ClusterReport): boolean => tenants.every(({ replicas }) => replicas.every(({ behind }) => behind === 0));
 
 /** Tenant t has d/f with the content NEW, and its snapshot v1 has it with OLD. */
 async function clusterWithFile(names: string[]): Promise<TestCluster> {
@@ -25,7 +38,7 @@ async function clusterWithFile(names: string[]): Promise<TestCluster> {
   await snapshot("create", mount, "v1");
   await sh(mount, `printf ${NEW} > d/f; sync d/f`);
   await mount.unmount();
-  await until(async () => /"behind": [1-9]/.exec(await cluster.command("status", "--json").catch(() => '"behind": 1')) === null);
+  await untilReported(cluster, (report) => isHealthy(report) && isReplicated(report), "the replicas to have every change");
   return cluster;
 }
 
@@ -66,14 +79,16 @@ test("[SNAP-5, CHECK-2, CLUSTER-9] a corrupt replica is found by a reader, by --
   await until(() => hasLogged(REPLACED));
 
   hasLogged = await corrupt(replica, "history");
+  const scrubIsNear = Bun.sleep(BEFORE_SCRUB_MS);
   await using mount = await TestMount.mount(cluster);
+  await scrubIsNear;
   let written = 0;
   await until(async () => {
     await sh(mount, `echo ${++written} >> e/log; sync e/log`);
     return hasLogged(REPLACED);
   }, "the scrub");
   expect(hasLogged(FOUND)).toBe(true);
-  await cluster.untilHealthy();
+  await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect([await cluster.owner(), (await verify(cluster)).status]).toEqual([owner, 0]);
 
   await cluster.command("drain", owner);
@@ -90,14 +105,14 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
   const hasLogged = await corrupt(cluster.node(second), "records", ...NO_SCRUB);
   await cluster.command("drain", first);
   await cluster.node(first).restart();
-  await cluster.untilHealthy();
+  await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await cluster.owner()).toBe(second);
 
   const mount = await TestMount.mount(cluster);
   expect(await sh(mount, "cat d/f")).toBe(NEW);
   expect([hasLogged(FOUND), await cluster.owner()]).toEqual([true, first]);
   await until(() => hasLogged(REPLACED));
-  await cluster.untilHealthy();
+  await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await verify(cluster)).toMatchObject({ status: 0 });
   await mount.unmount();
 });
@@ -105,7 +120,7 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
 test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact, and both fail the status until the file is deleted", async () => {
   const cluster = await clusterWithFile(["a", "b"]);
   // A new replica needs no copy while etcd has the whole log.
-  await until(async () => (await cluster.etcd.keys()).includes("/base/t/default"), "the log to be truncated");
+  await untilHousekeeping(async () => (await cluster.etcd.keys()).includes("/base/t/default"), "the log to be truncated");
   await cluster.node("b").stop();
   await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
   await until(async () => (await cluster.owner()) === "a");
@@ -113,7 +128,7 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await cluster.add("c");
   await until(() => ["a", "c"].every((name) => cluster.node(name).log().includes(REPLACED)));
   expect(cluster.node("c").log()).toMatch(/the owner's copy of the namespace is corrupt.*"from":"b"/s);
-  await cluster.untilHealthy();
+  await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await verify(cluster)).toMatchObject({ status: 0 });
 
   for (const name of ["b", "c"]) {
@@ -123,11 +138,12 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
   await cluster.add("d");
   const problems = ["a", "d"].map((name) => `node ${name}: metadata is corrupt: see the node's log, and run kiseki fsck on t/default`);
-  await until(async () => Bun.deepEquals((await cluster.status())?.problems.toSorted(), problems), "both nodes to report it");
+  await untilReported(cluster, (report) => Bun.deepEquals(report.problems.toSorted(), problems), "both nodes to report it");
+  await until(async () => Bun.deepEquals((await cluster.status())?.problems.toSorted(), problems), "the command to show it");
   const mount = await TestMount.mount(cluster);
   await sh(mount, "rm d/f");
   await mount.unmount();
-  await cluster.untilHealthy();
+  await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await verify(cluster)).toMatchObject({ status: 0 });
 });
 

@@ -9,6 +9,7 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, run, tempDirectory } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { ChangingCluster, FIRST, SECOND, THIRD } from "./changing-cluster.ts";
+import { untilHousekeeping } from "./housekeeping.ts";
 
 afterAll(cleanUp);
 
@@ -83,7 +84,7 @@ test.concurrent("a deleted namespace and an interrupted copy leave nothing, also
   const interrupted = join(cluster.dataDir(SECOND), `fetched-${crypto.randomUUID()}`);
   writeFileSync(interrupted, "part");
   await cluster.start(SECOND);
-  await until(async () => !(await cluster.keys()).some((key) => key.includes("gone")), "its keys to go");
+  await untilHousekeeping(async () => !(await cluster.keys()).some((key) => key.includes("gone")), "its keys to go");
   expect([cluster.hasCopy(SECOND, "gone"), existsSync(interrupted)]).toEqual([false, false]);
   expect(await cluster.isIntact()).toBe(true);
 });

@@ -9,6 +9,7 @@ import { grantName, grantPath } from "#common/pki/stored-grant.ts";
 import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { readCatalog } from "#node/cluster/witness/catalog.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { untilHousekeeping } from "../cluster/housekeeping.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
@@ -29,7 +30,7 @@ function namespace(site: Site, credentials: string, ...args: string[]): Promise<
 async function untilBackedUp(metricsPort: number): Promise<void> {
   const nowSec = Date.now() / 1_000;
   const backedUpSec = async () => sampleOf(await scrape(metricsPort), "kiseki_node_metadata_backup_timestamp_seconds") ?? 0;
-  await until(async () => (await backedUpSec()) > nowSec, "a metadata backup");
+  await untilHousekeeping(async () => (await backedUpSec()) > nowSec, "a metadata backup");
 }
 
 test("[BACKUP-5, BACKUP-8, BACKUP-9] nodes and backups refuse an empty etcd, and one disk recovers the cluster", async () => {

@@ -4,6 +4,7 @@ import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, write
 import { join } from "node:path";
 import { prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
+import { untilHousekeeping } from "../cluster/housekeeping.ts";
 import { until } from "../support/deadline.ts";
 import { freePorts } from "../support/free-port.ts";
 import { KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -170,7 +171,7 @@ export class Site {
   async untilRecorded(): Promise<void> {
     const { cluster } = JSON.parse(readFileSync(this.file, "utf8"));
     const files = [join(this.chunks, "_kiseki/claim"), ...[...this.nodes.values()].map(({ dataDir }) => join(dataDir, "etcd-seen.json"))];
-    await until(async () => {
+    await untilHousekeeping(async () => {
       const { kvs }: { kvs: { key: string; value: string; mod_revision: number }[] } = JSON.parse(
         await this.etcd.ctl("get", "--prefix", `kiseki/${cluster}/~h`, "-w", "json"),
       );
@@ -183,7 +184,7 @@ export class Site {
   /** Waits until every replica has every change on its disk, and the owners have nothing left to write to etcd or to the claim. */
   async untilSettled(): Promise<void> {
     const log = prefixOf(readClusterFile(this.file)) + Key.log.below();
-    await until(async () => (await this.etcd.ctl("get", "--prefix", "--keys-only", log)) === "", "the log to be truncated");
+    await untilHousekeeping(async () => (await this.etcd.ctl("get", "--prefix", "--keys-only", log)) === "", "the log to be truncated");
     await this.untilRecorded();
   }
 
