@@ -10,7 +10,7 @@ import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { longTest } from "../support/long.ts";
+import { IS_LONG, longTest } from "../support/long.ts";
 
 afterAll(cleanUp);
 
@@ -18,6 +18,8 @@ const NS = "default";
 const MIB = 1024 * 1024;
 /** In flight at once on each connection of a flood. */
 const REQUESTS_PER_CLIENT = 16;
+/** The victim writes at least this many files during each flood. */
+const FILES_PER_FLOOD = IS_LONG ? 10 : 3;
 let lastDelta = 0;
 
 async function attackers(node: TestNode, count: number): Promise<NodeClient[]> {
@@ -84,7 +86,7 @@ test("[NODE-5] floods of reads, deltas, chunks and namespaces do not disturb ano
       }).map((loop) => loop.catch((error: unknown) => errors.push(String(error)))),
     );
     // The victim works until the node has served a whole round of the flood concurrently with it.
-    do await work(mount, 10);
+    do await work(mount, FILES_PER_FLOOD);
     while (served < flooding.length && errors.length === 0);
     stop = true;
     await Promise.all(flooding);
@@ -143,21 +145,20 @@ test("[NODE-6] incomplete requests stay within one tenant's memory budget", asyn
   const hello = { protocol: PROTOCOL_VERSION, clientVersion: "test", role: "meta" as const, lastStart: new Uint8Array(0), namespaces: [] };
   const big = encodeRequestFrame("chunkPut", 2, { id: new Uint8Array(32).fill(7) }, [new Uint8Array(4 * MIB)]);
   const bytes = Buffer.concat(big);
-  const connections = await Promise.all(
-    Array.from({ length: 150 }, async () => {
-      const [host = "", port] = node.addr.split(":");
-      const connection = await tcpTls.connect({ host, port: Number(port), tls: { ca, cert, key }, timeoutMs: 20_000 });
-      const greeted = new Promise<void>((resolve, reject) => {
-        connection.deliverTo({ onData: () => resolve(), onClose: (reason) => reject(new Error(reason)) });
-      });
-      connection.send(encodeRequestFrame("hello", 1, { ...hello, sessionId: crypto.getRandomValues(new Uint8Array(16)) }));
-      await greeted;
-      expect(connection.closed).toBeFalse();
-      // All but the last byte.
-      connection.send([bytes.subarray(0, -1)]);
-      return connection;
-    }),
-  );
+  // The connections open one at a time, because 150 concurrent handshakes can exceed the node's timeout on a loaded machine.
+  const connections = await Array.fromAsync({ length: 150 }, async () => {
+    const [host = "", port] = node.addr.split(":");
+    const connection = await tcpTls.connect({ host, port: Number(port), tls: { ca, cert, key }, timeoutMs: 20_000 });
+    const greeted = new Promise<void>((resolve, reject) => {
+      connection.deliverTo({ onData: () => resolve(), onClose: (reason) => reject(new Error(reason)) });
+    });
+    connection.send(encodeRequestFrame("hello", 1, { ...hello, sessionId: crypto.getRandomValues(new Uint8Array(16)) }));
+    await greeted;
+    expect(connection.closed).toBeFalse();
+    return connection;
+  });
+  // Each request lacks its last byte.
+  for (const connection of connections) connection.send([bytes.subarray(0, -1)]);
   await Bun.sleep(3_000);
   expect(residentMib() - before).toBeLessThan(450);
   await work(mount, 3);
