@@ -2,8 +2,10 @@
  * A malicious node that responds with any ciphertext that the tenant ever produced. An application gets correct data or an errno, never
  * wrong data. The mount recovers when the node is honest again.
  */
-import { afterAll, expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import fc from "fast-check";
+import { ControlClient } from "#client/control/client.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { Driver } from "../random/driver.ts";
@@ -11,7 +13,7 @@ import { howToRepeat, INVALID_RESPONSES, SEED } from "../random/settings.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { MaliciousNode, type Memory, type Response, type Tamper } from "../support/node/malicious-node.ts";
 
-afterAll(cleanUp);
+afterEach(cleanUp);
 
 /** Kinds of invalid response. Each applies to the parts that the operation's response has. */
 const KINDS = [
@@ -327,12 +329,13 @@ if "${state}" == "second": os.rename("dir/small5", "dir/sub/renamed"); open("dir
   };
   await check(false);
 
+  const control = new ControlClient(findRuntimeEntry(mount.path)?.control ?? "");
   const told = new Map<string, number>();
   const runs = fc.tuple(fc.constantFrom(...LIES), fc.nat(1_000));
   await fc.assert(
     fc.asyncProperty(runs, async ([[op, kind], n]) => {
       // No read may come from the cache.
-      await runOk(KISEKI, ["cache", "wipe", mount.path]);
+      await control.wipe();
       malicious.tampered = 0;
       malicious.tamper = tamperOf(op, kind, n);
       try {
