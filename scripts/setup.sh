@@ -22,7 +22,7 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   # The headers of aarch64, for the tests of constants and structs.
   gcc-aarch64-linux-gnu libc6-dev-arm64-cross
   # Guests with old kernels, and with RDMA in software: test/vm.
-  qemu-system-x86 qemu-system-arm busybox-static cpio kmod zstd rdma-core ibverbs-providers librdmacm1
+  qemu-system-x86 qemu-system-arm xz-utils busybox-static cpio kmod zstd rdma-core ibverbs-providers librdmacm1
   # A one-node Slurm cluster: test/slurm.
   slurmctld slurmd slurm-client munge procps
   # MPI-IO, parallel HDF5 and PnetCDF: test/parallel.

@@ -11,7 +11,7 @@ const MEMORY_MIB = 4096;
 /** The image is sparse. */
 const DISK_SIZE = "16G";
 const KERNEL_ARGS = [
-  ...["quiet", "panic=-1", "mitigations=off"],
+  ...["quiet", "panic=-1", "mitigations=off", "cryptomgr.notests"],
   // Every process has its libraries at the same addresses, so QEMU translates them once.
   "norandmaps",
   // Clearing and copying memory is slow under emulation, most of all with `rep` instructions, which X86_FEATURE_REP_GOOD (112) selects.
@@ -69,7 +69,7 @@ function commandLine({ architecture, bootDirectory, root }: Guest, disk: string,
     ...[qemu, "-machine", machine, "-m", String(MEMORY_MIB), "-nodefaults", "-no-user-config", "-no-reboot"],
     ...(architecture === "amd64" && hasKvm() ? ["-accel", "kvm", "-cpu", "host"] : emulation),
     ...["-display", "none", "-serial", "stdio", "-device", "virtio-rng-pci"],
-    ...["-kernel", join(bootDirectory, "vmlinuz"), "-initrd", join(bootDirectory, "initrd")],
+    ...["-kernel", join(bootDirectory, "vmlinux"), "-initrd", join(bootDirectory, "initrd")],
     ...["-append", [`console=${console}`, ...KERNEL_ARGS].join(" ")],
     ...["-drive", `file=${quoted(disk)},format=raw,if=virtio,cache=unsafe`],
     ...share("usr", join(root, "usr"), "ro"),

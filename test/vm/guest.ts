@@ -1,6 +1,6 @@
 // @needs qemu-system-x86_64
 /** Builds a guest from Debian's packages: a kernel, an initramfs, and for another architecture the programs. Guests are cached. */
-import { chmodSync, copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { chmodSync, copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cachedDirectory } from "../../scripts/debian/cache.ts";
 import { outputOf } from "../../scripts/debian/command.ts";
@@ -34,10 +34,14 @@ const ARM64_PROGRAMS = [
   "python3",
 ];
 const INIT = join(import.meta.dir, "init.sh");
+/** Offsets in an x86 image (Documentation/arch/x86/boot.rst). */
+const BOOT_HEADER = { setupSectors: 0x1f1, payloadOffset: 0x248, payloadLength: 0x24c };
+const SECTOR_BYTES = 512;
+const XZ_MAGIC = Buffer.from("fd377a585a00", "hex");
 
 export interface Guest {
   architecture: DebianArchitecture;
-  /** Holds vmlinuz and initrd. */
+  /** Holds vmlinux and initrd. */
   bootDirectory: string;
   /** The tree whose usr/ the guest sees as /usr. */
   root: string;
@@ -52,20 +56,31 @@ async function copyModules(kernel: string, release: string, modules: readonly st
   for (const [index, file] of [...files].entries()) {
     const copy = join(target, `${String(index).padStart(3, "0")}.ko${file.endsWith(".xz") ? ".xz" : ""}`);
     copyFileSync(file, copy);
-    if (copy.endsWith(".xz")) await outputOf(["busybox", "unxz", copy]);
+    if (copy.endsWith(".xz")) await outputOf(["unxz", copy]);
   }
+}
+
+/** A kernel takes long to decompress itself under emulation. So QEMU gets the ELF file inside an x86 image, if that is in xz format. */
+async function unpackKernel(source: string, target: string): Promise<void> {
+  const image = readFileSync(source);
+  const start = (image[BOOT_HEADER.setupSectors] + 1) * SECTOR_BYTES + image.readUInt32LE(BOOT_HEADER.payloadOffset);
+  const payload = image.subarray(start, start + image.readUInt32LE(BOOT_HEADER.payloadLength));
+  if (!payload.subarray(0, XZ_MAGIC.length).equals(XZ_MAGIC)) return copyFileSync(source, target);
+  // The payload ends with its uncompressed size.
+  writeFileSync(`${target}.xz`, payload.subarray(0, -Uint32Array.BYTES_PER_ELEMENT));
+  await outputOf(["unxz", `${target}.xz`]);
 }
 
 /** @param moreModules kernel modules to load at boot, besides those that every guest needs */
 export async function buildGuest(name: KernelName, moreModules: readonly string[] = []): Promise<Guest> {
   const { suite, architecture, flavour } = KERNELS[name];
   const modules = [...MODULES, ...moreModules];
-  const bootDirectory = await cachedDirectory(`guest-${name}`, [KERNELS[name], modules, readFileSync(INIT, "utf8")], async (directory) => {
+  const bootDirectory = await cachedDirectory(`boot-${name}`, [KERNELS[name], modules, readFileSync(INIT, "utf8")], async (directory) => {
     const [kernel, initramfs] = [join(directory, "kernel"), join(directory, "initramfs")];
     const image = `?and(?name(^linux-image-[0-9]), ?reverse-depends(?exact-name(linux-image-${flavour})))`;
     await unpackDebianPackages(kernel, { suite, architecture, packages: [image] });
     const [release = ""] = readdirSync(join(kernel, "lib/modules"));
-    copyFileSync(join(kernel, `boot/vmlinuz-${release}`), join(directory, "vmlinuz"));
+    await unpackKernel(join(kernel, `boot/vmlinuz-${release}`), join(directory, "vmlinux"));
 
     mkdirSync(initramfs);
     await copyModules(kernel, release, modules, join(initramfs, "modules"));

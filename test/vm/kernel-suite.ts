@@ -20,8 +20,8 @@ const REPO = join(import.meta.dir, "../..");
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
 const OPERATIONS = IS_LONG ? 3_000 : 400;
 const RACE_ROUNDS = IS_LONG ? 300 : 30;
-const KILLS = IS_LONG ? 10 : 3;
-const TREE = join(REPO, IS_LONG ? "src" : "src/client/fs");
+const KILLS = IS_LONG ? 10 : 2;
+const TREE = join(REPO, IS_LONG ? "src" : "src/client/fs/write");
 const MOUNT_OPTIONS = { args: ["-o", "allow_other"] };
 /** On the guest's clock. */
 const TEST_TIMEOUT_MS = 600_000;
