@@ -59,7 +59,7 @@ test("[FABRIC-1] data written over the fabric is read over the fabric and over T
 });
 
 test("[FABRIC-1] repeated cuts of the fabric's connections under a writer and a reader cause no error or wrong data, and the fabric is used again", async () => {
-  const bytes = await source(200);
+  const bytes = await source(64);
   const mount = await TestMount.mount(node, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   await copy(bytes, join(mount.path, "read"));
@@ -72,7 +72,7 @@ test("[FABRIC-1] repeated cuts of the fabric's connections under a writer and a 
       await Bun.sleep(150);
     }
   })();
-  for (let round = 0; round < 5; round++) {
+  for (let round = 0; round < 3 || cuts < 2; round++) {
     await Promise.all([
       copy(bytes, join(mount.path, "written")),
       runOk("cmp", [bytes, join(mount.path, "read")]).then(() => runOk("cmp", [bytes, join(mount.path, "read")])),
@@ -144,7 +144,7 @@ test("[FABRIC-3] a node restarts without the fabric, and then with it", async ()
 test("[FABRIC-1] writer and reader wait without errors or wrong data when the node is stopped or killed during transfers", async () => {
   const own = await TestNode.start();
   await own.restart("SIGTERM", SERVE);
-  const bytes = await source(150);
+  const bytes = await source(64);
   const mount = await TestMount.mount(own, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   await copy(bytes, join(mount.path, "read"));

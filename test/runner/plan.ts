@@ -29,10 +29,14 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
 const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,store/store}.test.ts"];
 const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
+/** Each saves about 15 % of a process's CPU time. A short test does not repay Bun's slowest compiler, and Go's idle threads spin. */
+const THRIFTY_RUNTIMES: Variables = { BUN_JSC_useFTLJIT: "0", GOMAXPROCS: "1" };
+
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {
-  quick: { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_SIMULATOR_S: "15" },
+  quick: { ...THRIFTY_RUNTIMES, KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_SIMULATOR_S: "15" },
   default: {
+    ...THRIFTY_RUNTIMES,
     // Each kind of process once.
     KISEKI_TEST_CLUSTER_KILLS: "11",
     KISEKI_TEST_CRASHES: "3",

@@ -16,9 +16,9 @@ export interface RunResult {
   stderr: string;
 }
 
-/** The environment without the caller's KISEKI_ variables, which would change a mount's behaviour. */
+/** The environment without the caller's KISEKI_ variables and the runner's choice of compilers, which would change a mount's behaviour. */
 export function cleanEnvironment(more: Record<string, string> = {}): Record<string, string> {
-  const kept = Object.entries(process.env).filter(([name, value]) => value !== undefined && !name.startsWith("KISEKI_"));
+  const kept = Object.entries(process.env).filter(([name, value]) => value !== undefined && !/^(KISEKI_|BUN_JSC_useFTLJIT$)/.test(name));
   const mark = process.env.KISEKI_TEST_FILE_RUN; // scripts/test uses this to find the processes that a file left running
   return {
     ...(Object.fromEntries(kept) as Record<string, string>),

@@ -2,7 +2,9 @@
 
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { ControlClient } from "#client/control/client.ts";
 import type { CacheStats } from "#client/control/stats.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki } from "../cli.ts";
 import { DEADLINE_MS } from "../deadline.ts";
 import type { TestNode } from "../node/test-node.ts";
@@ -10,7 +12,7 @@ import { tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";
 import { TestMount } from "./test-mount.ts";
 
-const SETTLE_POLL_MS = 50;
+const SETTLE_POLL_MS = 150;
 
 export const MIB = 1024 * 1024;
 /** A mount's arguments for a pool that is not encrypted. */
@@ -45,20 +47,25 @@ export async function l2Stats(mount: TestMount): Promise<NonNullable<CacheStats[
   return l2;
 }
 
+/** Pauses, and then asks the mount directly. A command for each poll would keep a core busy. */
+async function nextStats(mount: TestMount): Promise<CacheStats> {
+  await Bun.sleep(SETTLE_POLL_MS);
+  return (await new ControlClient(findRuntimeEntry(mount.path)?.control ?? "").stats()) as CacheStats;
+}
+
 /** Waits until the statistics satisfy `reached`. */
 export async function untilStats(mount: TestMount, reached: (stats: CacheStats) => boolean): Promise<CacheStats> {
   const deadline = performance.now() + DEADLINE_MS;
   for (;;) {
-    const stats = await cacheStats(mount);
+    const stats = await nextStats(mount);
     if (reached(stats)) return stats;
     if (performance.now() > deadline) throw new Error(`statistics never came true: ${JSON.stringify({ ...stats, latency: null })}`);
-    await Bun.sleep(SETTLE_POLL_MS);
   }
 }
 
 /** Waits until no L2 write is in progress. */
 export async function untilIdle(mount: TestMount): Promise<CacheStats> {
-  let last = await cacheStats(mount);
+  let last = await nextStats(mount);
   return await untilStats(mount, (stats) => {
     const same = stats.l2?.insertions === last.l2?.insertions && stats.l2?.bytes === last.l2?.bytes;
     last = stats;

@@ -66,9 +66,10 @@ function processesOf(path: string, isWanted: (command: string) => boolean): numb
 /** Waits until this directory has neither a mount process nor a supervisor. Returns false if that takes longer than `timeoutMs`. */
 export async function mountProcessEnded(path: string, timeoutMs: number): Promise<boolean> {
   const deadline = performance.now() + timeoutMs;
-  while (processesOf(path, () => true).length > 0) {
+  for (let polls = 1; processesOf(path, () => true).length > 0; polls++) {
     if (performance.now() > deadline) return false;
-    await Bun.sleep(EXIT_POLL_MS);
+    // Each poll reads the command line of every process, so the pauses grow.
+    await Bun.sleep(EXIT_POLL_MS * Math.sqrt(polls));
   }
   return true;
 }
