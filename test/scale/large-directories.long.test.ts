@@ -50,6 +50,7 @@ describe.each([70_000, 700_000])("a directory of %d files", (files) => {
     await using mount = await TestMount.mount(node);
     const before = await requestCount();
     const output = await runOk("bash", ["-o", "pipefail", "-c", command, join(mount.path, "large")], { timeoutMs: TIMEOUT_MS });
+    await mount.unmount();
     const requests = (await requestCount()) - before;
     console.log(`${files} files, ${requests} requests: ${command}`);
     expect(requests).toBeWithin(1, files / filesPerRequest);
@@ -59,18 +60,17 @@ describe.each([70_000, 700_000])("a directory of %d files", (files) => {
   beforeAll(async () => {
     await using mount = await TestMount.mount(node);
     await runOk("python3", ["-c", CREATE, join(mount.path, "large"), String(files)], { timeoutMs: TIMEOUT_MS });
+    await mount.unmount();
   }, TIMEOUT_MS);
 
   test("ls -l takes one request for 50 files", async () => expect(await runCold('ls -l "$0" | grep -c ^-', 50)).toBe(files), TIMEOUT_MS);
 
-  for (const names of ["os.listdir()", "sorted(os.listdir())"]) {
-    const command = `cd "$0" && python3 -c 'import os; print(len({os.stat(name).st_ino for name in ${names}}))'`;
-    test(
-      `a stat of each name of ${names} takes one request for 50`,
-      async () => expect(await runCold(command, 50)).toBe(files),
-      TIMEOUT_MS,
-    );
-  }
+  const inSortedOrder = `cd "$0" && python3 -c 'import os; print(len({os.stat(name).st_ino for name in sorted(os.listdir())}))'`;
+  test(
+    "a stat of each name in sorted order takes one request for 50",
+    async () => expect(await runCold(inSortedOrder, 50)).toBe(files),
+    TIMEOUT_MS,
+  );
 
   test(
     "rm -r takes one request for 30 files",

@@ -1,5 +1,6 @@
 /** Passes through a large directory whose inodes were evicted, and through many snapshots: their requests, and what a second mount changes meanwhile. */
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { InodeTable } from "#client/fs/inodes/inode-table.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
@@ -71,6 +72,19 @@ test.each([
   ["the order of inode numbers", (a: Listed, b: Listed) => a.ino - b.ino],
 ])("lookups in %s take one request for 50 files", async (_order, compare) => {
   for (const { name, ino } of (await listAndEvict()).sort(compare)) expect((await mount.fs.lookup(large, name))?.ino).toBe(ino);
+  expect(mount.requests.length).toBeLessThan(FILES / 50);
+});
+
+test("a sorted pass still takes one request for 50 files after eviction has gone through the whole cache", async () => {
+  const entries = (await listAndEvict()).sort(byName);
+  const use = spyOn(InodeTable.prototype, "use");
+  mount.fs.locate(large).volume.namespace.peek(large);
+  const [table] = use.mock.contexts as InodeTable[];
+  use.mockRestore();
+  for (const [i, { name, ino }] of entries.entries()) {
+    if (i === FILES / 2) table.evictInodes(Math.floor(table.size / 2));
+    expect((await mount.fs.lookup(large, name))?.ino).toBe(ino);
+  }
   expect(mount.requests.length).toBeLessThan(FILES / 50);
 });
 

@@ -43,6 +43,8 @@ export class Directory {
   isPrefetched = false;
   /** It has had too many entries for a lookup to list it. */
   wasLarge = false;
+  /** ../prefetch/large-directories.ts follows the directory, and would lose its listed names if the inode were evicted. */
+  isFollowed = false;
   /** A listing in progress that others may wait for. */
   listing: Promise<void> | null = null;
   /** The node recalls the entries before it responds to another mount's change. */

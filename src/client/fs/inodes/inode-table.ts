@@ -109,10 +109,11 @@ export class InodeTable implements BudgetedCache {
     for (const [number, inode] of this.#inodes) {
       if (left === 0) break;
       this.#inodes.delete(number);
+      const mustStay = inode.isPinned || inode.cachedDirectory?.isFollowed === true;
       // Second chance: an inode used since the last pass moves to the end of the queue. Each listing of the namespaces needs their roots.
-      if (inode.clearReferenced() || inode.isPinned || number === ROOT_INO) {
+      if (inode.clearReferenced() || mustStay || number === ROOT_INO) {
         this.#inodes.set(number, inode);
-        if (!inode.isPinned) continue;
+        if (!mustStay) continue;
         // Otherwise an idle table of open files would be chosen for ever, and free nothing.
         this.usedAt = this.#budget.now;
       } else {

@@ -32,7 +32,7 @@ export class LargeDirectoryPrefetch {
     for (const [key, other] of this.#directories) {
       if (other === listed || bytes <= LIMITS.entries.namesBytes) return;
       bytes -= other.names.bytes;
-      this.#directories.delete(key);
+      this.#drop(key);
     }
   }
 
@@ -52,7 +52,12 @@ export class LargeDirectoryPrefetch {
 
   /** Drops all names, which are plaintext. */
   wipe(): void {
-    this.#directories.clear();
+    for (const dir of this.#directories.keys()) this.#drop(dir);
+  }
+
+  #drop(dir: Inode): void {
+    this.#directories.delete(dir);
+    dir.directory.isFollowed = false;
   }
 
   #use(namespace: NamespaceCache, dir: Inode): LargeDirectory {
@@ -61,8 +66,9 @@ export class LargeDirectoryPrefetch {
     const directory = this.#directories.get(dir) ?? new LargeDirectory(namespace, dir);
     this.#directories.delete(dir);
     this.#directories.set(dir, directory);
+    dir.directory.isFollowed = true;
     const [oldest = dir] = this.#directories.keys();
-    if (this.#directories.size > LIMITS.entries.directoriesMax) this.#directories.delete(oldest);
+    if (this.#directories.size > LIMITS.entries.directoriesMax) this.#drop(oldest);
     return directory;
   }
 }
