@@ -2,15 +2,19 @@
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { createProjects, fill, jobRequests, leaseCount, prepareJob, walk } from "./projects.ts";
 
 const TIMEOUT_MS = 1_800_000;
 /** cache_l1_max and the 150 MiB of docs/use/MOUNT.md. */
 const MEMORY_MIB = 256 + 150;
+/** MOUNT.md allows this much more if L1 and the inode cache are both full. */
+const ATTRIBUTES_MIB = 100;
 /** The inodes that a mount caches, and those that it is about to evict. */
 const LEASES_MAX = 70_000;
 const FILES = 2_000;
+/** Fills L1 and the journal, as the users of a login node soon do. */
+const FILL_L1 = "head -c 400M /dev/urandom | split -b 200K && sync . && cat x* >/dev/null";
 
 afterAll(cleanUp);
 
@@ -38,6 +42,11 @@ test.each([10, 100])(
     expect(requests).toBeLessThanOrEqual(2 * alone);
     expect(await leaseCount(node)).toBeLessThan(LEASES_MAX);
     expect(Math.max(writerMib, peakMib(login))).toBeLessThan(MEMORY_MIB);
+
+    await runOk("sh", ["-c", FILL_L1], { cwd: join(login.path, "default"), timeoutMs: TIMEOUT_MS });
+    for (const name of projects) await walk(join(login.path, name));
+    console.log(`${count} projects: ${peakMib(login)} MiB with a full L1`);
+    expect(peakMib(login)).toBeLessThan(MEMORY_MIB + ATTRIBUTES_MIB);
   },
   TIMEOUT_MS,
 );
