@@ -24,7 +24,9 @@ const PHASES = [
 ] as const;
 
 /** Of each figure, and of the warm-up. */
-const SECONDS = 2;
+const SECONDS = 4;
+/** Nodes write a phase's changes to their databases after it has ended, which must not count for the next phase. */
+const SETTLE_MS = 3_000;
 /** The approximate size of the log entry for a 512-byte append. */
 const SMALL_ENTRY_BYTES = 1_024;
 /** Runs per kind of failover. Creates start a second before each failover, and last for the seconds given below. */
@@ -56,6 +58,8 @@ async function measure(
       mount = await TestMount.mount(node);
     }
     const directory = await directoryFor(what === "stat" ? "create-16" : `${what}-${threads}`);
+    await runOk("sync", [mount.path]);
+    await Bun.sleep(SETTLE_MS);
     const known = { client: [mount.pid], ...(await processes()) };
     const cpu = (): number[] => Object.values(known).map((pids) => pids.reduce((sum, pid) => sum + cpuMicroseconds(pid), 0) / pids.length);
     const before = cpu();
