@@ -284,7 +284,6 @@ export class StorageNode implements NodeServices {
     this.protection.start();
     this.#scrubber.start();
     if (safeguards.mayDelete) this.#removal = removeShredded(directory, chunks, database.shreddedTenants, this.#stopping.signal, logger);
-    directory.announce(this.address);
   }
 
   #serveControl(): NodeControl | null {

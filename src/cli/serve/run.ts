@@ -175,7 +175,8 @@ export async function serve(options: ServeOptions): Promise<void> {
   };
   const logsDebug = ["trace", "debug"].includes(options.logLevel);
   const chunkServers = { ...serverPortsOf(options, ports, machineSize), start: spawnServer, logsDebug };
-  const { database, pki } = new DataDirectory(dataDir);
+  const directory = new DataDirectory(dataDir);
+  const { database, pki } = directory;
   if (page !== null && !existsSync(database)) checkPage(page);
   const createsCa = cluster === undefined && !existsSync(pki);
   // SQLite creates its files with mode 0644, and other users must not read them.
@@ -207,12 +208,22 @@ export async function serve(options: ServeOptions): Promise<void> {
   if (node === null) return;
   if (createsCa) logger.info({ pki }, "created a certificate authority; give this directory to kiseki tenant create as --ca");
   const pageServer = page === null ? null : await openPage(page, options, node, logger);
+  const stop = async (): Promise<void> => {
+    await pageServer?.close();
+    await node.stop();
+  };
+  try {
+    // Scripts take this file as the sign that every port is open.
+    directory.announce(node.address);
+  } catch (error) {
+    await stop();
+    throw startFailure(error, options);
+  }
   process.stdout.write(`kiseki: serving on ${node.address}, data in ${dataDir}\n`);
   const { failed } = node;
   const ended = AbortSignal.any([stopped, failed]);
   if (!ended.aborted) await new Promise((resolve) => ended.addEventListener("abort", resolve, { once: true }));
   logger[failed.aborted ? "error" : "info"]({ reason: String(ended.reason) }, "stopping");
-  await pageServer?.close();
-  await node.stop();
+  await stop();
   if (failed.aborted) throw startFailure(failed.reason, options);
 }

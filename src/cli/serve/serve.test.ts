@@ -2,7 +2,7 @@
 /** serve, tenant and namespace as a user runs them: their output, messages and exit statuses. */
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, watch, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
@@ -40,6 +40,25 @@ afterAll(async () => {
 
 test("serve says where it listens, on standard output and in DIR/listen", () => {
   expect(readFileSync(join(dataDir, "listen"), "utf8")).toBe(`${address}\n`);
+});
+
+test("DIR/listen does not appear before the port of --http is open", async () => {
+  const data = join(directory, "with-page");
+  const args = ["serve", "--data-dir", data, "--listen", "127.0.0.1:0"];
+  // A first start would check the port before it opens anything.
+  const first = Bun.spawn([KISEKI, ...args], { stderr: "ignore" });
+  await until(() => existsSync(join(data, "listen")));
+  first.kill("SIGTERM");
+  await first.exited;
+
+  const changed = new Set();
+  const watcher = watch(data, (_, name) => changed.add(name));
+  const { exitCode, err } = await kiseki(...args, "--http", address);
+  writeFileSync(join(data, "last"), "");
+  await until(() => changed.has("last"));
+  watcher.close();
+  expect([exitCode, err]).toEqual([1, expect.stringContaining("--http")]);
+  expect([...changed].filter((name) => String(name).includes("listen"))).toEqual([]);
 });
 
 describe("serve refuses, in one line", () => {

@@ -214,6 +214,9 @@ export class TestNode implements AsyncDisposable {
       ...(await this.#serverArgs(own)),
     ];
     const log = openSync(this.logFile, "a");
+    const logStart = this.log().length;
+    // Releases before 0.7.0 write the file before they open the port of --http.
+    const isPageOpen = (): boolean => !args.includes("--http") || this.log().includes("kiseki: serving on", logStart);
     const { openFiles, host } = this.#options;
     const limited = openFiles === undefined ? [] : ["prlimit", `--nofile=${openFiles}`];
     const child = Bun.spawn([...(host?.via ?? []), ...limited, this.binary, ...args], {
@@ -224,7 +227,7 @@ export class TestNode implements AsyncDisposable {
     const deadline = performance.now() + (this.#options.startTimeoutMs ?? DEADLINE_MS);
     for (;;) {
       const addr = existsSync(listen) ? readFileSync(listen, "utf8").trim() : "";
-      if (addr !== "") {
+      if (addr !== "" && isPageOpen()) {
         this.#addr = addr;
         return;
       }
