@@ -7,10 +7,13 @@ import { join } from "node:path";
 import { checkTenant } from "#client/admin/fsck.ts";
 import { rewriteTenant } from "#client/admin/rekey.ts";
 import { KeyRing } from "#client/crypto/key-ring.ts";
+import { bump } from "#client/fs/names/entries.ts";
+import { now } from "#client/fs/posix/clock.ts";
 import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
 import { createLogger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { dentryKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { inosOfDelta } from "#common/protocol/model/touched-inos.ts";
 import { Tenant } from "#node/tenant/tenant.ts";
 import { TestNode } from "#node/testing/node.ts";
@@ -330,6 +333,27 @@ test("a working directory that was merged still takes new files", async () => {
   await a.reconnect();
   await a.fs.mkdir(a.caller, ino, "y", 0o755);
   expect(await b.list(`${d}/x`)).toEqual(["y"]);
+});
+
+test.each(["link", "rename"] as const)("[BUFFER-5] a %s of a file that was deleted while a third mount has it open", async (call) => {
+  const c = await LocalMount.start(tenant);
+  await given({ "p/": "", "p/f": "..." });
+  await a[call](`${d}/p/f`, `${d}/g`);
+  await a.put(`${d}/other`, "A");
+  const [dir, file] = [await b.stat(`${d}/p`), await c.open(`${d}/p/f`)];
+  // A late batch and an old release delete like this, and leave the link count as it is.
+  const { shard } = b.volume.namespace;
+  await shard.commit({
+    checks: [],
+    deletes: [dentryKey(dir.ino, shard.nameHash(dir.ino, "f"))],
+    deletePrefixes: [inodePrefix(file.ino)],
+    bumps: [bump(b.volume.namespace.peek(dir.ino), 0, -1, now())],
+  });
+  await a.reconnect();
+  await c.close(file);
+  await c.opened.close();
+  expect(await a.tree(d)).toEqual({ "p/": "", other: "A" });
+  expect([await a.fsync(`${d}/other`), await a.fsync(""), await a.fsync("")]).toEqual(["ok", "EIO", "ok"]);
 });
 
 test("[BUFFER-5] a lost lock affects only the locked file", async () => {

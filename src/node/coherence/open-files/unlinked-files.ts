@@ -12,6 +12,7 @@ import {
   inodeOfKey,
   inodeOfOrphanKey,
   inodePrefix,
+  isAttrKey,
   isInodePrefix,
   KEY_KIND_DENTRY,
   NODE_SESSION_ID,
@@ -135,8 +136,14 @@ export class UnlinkedFiles {
     return shard.commit({ ...request, delta: { ...delta, checks: [...delta.checks, ...guards] } }).then((outcome) => {
       if (outcome.ok) return outcome;
       const failed = outcome.failed.filter((index) => index < delta.checks.length);
-      if (failed.length === 0 && !delta.isBuffered) throw new NodeError("not_found", "the file to link was deleted");
-      return { ok: false, failed };
+      if (failed.length > 0) return { ok: false, failed };
+      // An error would cost a batch all its changes. If the files' own checks keep failing, its mount gives up only those files.
+      const gone = new Set(outcome.failed.map((index) => linked[index - delta.checks.length]?.link));
+      const ofGone = delta.checks.flatMap((check, index) =>
+        check.kind === "version" && isAttrKey(check.key) && gone.has(inodeOfKey(check.key)) ? [index] : [],
+      );
+      if (!delta.isBuffered || ofGone.length === 0) throw new NodeError("not_found", "the file to link was deleted");
+      return { ok: false, failed: ofGone };
     });
   }
 
