@@ -4,12 +4,13 @@
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { RANGE_END } from "#common/protocol/model/byte-ranges.ts";
+import { isDisplaced } from "../inodes/displaced-appends.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { MountLocks } from "../locks/mount-locks.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import { after, type Caller, type Offset, type ReadResult, UNSEEN_PID } from "../posix/vfs.ts";
-import { DISPLACED, type FileReader, isDisplaced } from "../read/reader.ts";
+import { DISPLACED, type FileReader } from "../read/reader.ts";
 import { commitBeforeRead, meetsProvisional, placeAppended } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
 import { type OpenFile, requireLocksKept } from "./open-file.ts";

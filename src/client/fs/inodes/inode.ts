@@ -16,6 +16,7 @@ import type { LoadedInode, Xattrs } from "../shard/loaded.ts";
 import { PROVISIONAL_MIN } from "../shard/write-behind.ts";
 import { Directory, type DirectoryMemory } from "./directory.ts";
 import { DirtyState } from "./dirty-state.ts";
+import { isDisplaced } from "./displaced-appends.ts";
 import { type ContentMemory, FileContent } from "./file-content.ts";
 import { KernelFile } from "./kernel-file.ts";
 import { noteOwnerChange, type OwnerChange, pendingAfterModeChange, pendingAfterOwnerChange, unknownOwnerChange } from "./owner-change.ts";
@@ -133,6 +134,8 @@ export class Inode extends DirtyState implements Attr {
   }
 
   get isVolatile(): boolean {
+    // Appends that a truncate has overtaken still end at the former size, even after the lease is back.
+    if (this.#content !== null && isDisplaced(this)) return true;
     return this.isShared || (this.#directory?.contention != null && !this.isLeased);
   }
 

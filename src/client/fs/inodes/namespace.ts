@@ -243,7 +243,7 @@ export class NamespaceCache {
   }
 
   #stat(inode: Inode): MaybePromise<Attr> {
-    if (inode.isShared) return this.#statShared(inode);
+    if (inode.isVolatile && inode.isRegular) return this.#statShared(inode);
     return inode;
   }
 

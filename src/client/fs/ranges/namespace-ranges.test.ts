@@ -155,6 +155,25 @@ test("[SHARE-3] the late response to a flush does not take another mount's later
   release?.();
 });
 
+test("[SHARE-3] stat shows a truncate that has overtaken a buffered append, also once the file is leased again", async () => {
+  const [a, b] = mounts;
+  await a.put("rotated", "0123456789");
+  const [file] = await openOnAll("rotated");
+  let appending: Promise<void>;
+  intercept(b.opened.client.node, "call", async ([op], call) => {
+    if (op !== "commit") return await call();
+    appending ??= a.write(file, "ab", "end");
+    await appending;
+    return await call();
+  });
+  await b.fs.setattr(b.caller, file.ino, { size: 3 });
+  // As after any other call on the file.
+  await a.volume.namespace.fetch(file.ino);
+  expect((await a.stat("rotated")).isVolatile).toBeTrue();
+  expect((await a.fs.getattr(file.ino)).size).toBe(5);
+  expect(await b.read("rotated")).toBe("012ab");
+});
+
 test("a node can neither read a report, nor change it, nor pass it off as another file's", async () => {
   const [a, , looker] = mounts;
   const [one, other] = [await a.open("one"), await a.open("other")];

@@ -2,9 +2,9 @@
 
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import { type ByteRange, hull, RANGE_END, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import { isDisplaced } from "../inodes/displaced-appends.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FILE_MAX_BYTES } from "../posix/offsets.ts";
-import { isDisplaced } from "../read/reader.ts";
 import { dirtyRanges } from "./dirty-ranges.ts";
 import { reportOf } from "./glimpse.ts";
 import type { Flusher, RangeSession } from "./range-session.ts";

@@ -13,10 +13,11 @@
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { isDisplaced } from "../inodes/displaced-appends.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError } from "../posix/errno.ts";
-import { addOffset, distance, maxOffset, REGION_BYTES, regionSpans } from "../posix/offsets.ts";
+import { addOffset, distance, REGION_BYTES, regionSpans } from "../posix/offsets.ts";
 import type { Offset, ReadResult } from "../posix/vfs.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
 import type { Access, AccessPattern, ClassifiedRead } from "./access-pattern.ts";
@@ -228,12 +229,6 @@ async function requireChanged(namespace: NamespaceCache, inode: Inode, version: 
   namespace.giveUpStaged(inode);
   if (await hasChanged(namespace, inode, version)) return;
   throw new FsError("EIO", `inode ${inode.ino}: one of its chunks is missing or corrupt on the storage node`, { cause: error });
-}
-
-/** Whether another mount has moved the file's end under appends that readers see. They would hide its bytes, or follow a gap of zeros. */
-export function isDisplaced({ stored, content }: Inode): boolean {
-  const from = content.appendedFrom;
-  return from !== null && stored.size !== from && !content.isHidden && maxOffset(stored.size, content.endBelow(from)) !== from;
 }
 
 /** To be called in the tick in which the result was assembled: the kernel's pages now equal this mount's view. */
