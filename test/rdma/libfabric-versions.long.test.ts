@@ -42,7 +42,8 @@ async function mountOver(word: string, fabric: string, nodeEnv: Record<string, s
 }
 
 describe.each(LIBRARIES)("libfabric $version", ({ version, fetch, providers, fabrics }) => {
-  const env = { LD_LIBRARY_PATH: "", KISEKI_TEST_LIBFABRIC_PROVIDERS: providers, KISEKI_TEST_FABRICS: fabrics.join() };
+  // The tests of failovers need a second fabric, and 1.11 has only one.
+  const env = { LD_LIBRARY_PATH: "", KISEKI_TEST_LIBFABRIC_PROVIDERS: providers, KISEKI_TEST_FABRICS: `${fabrics},tcp-direct` };
   const bun = (...args: string[]) => run(process.execPath, args, { cwd: REPOSITORY, env, timeoutMs: TIMEOUT_MS });
   beforeAll(async () => {
     env.LD_LIBRARY_PATH = await fetch();
