@@ -120,8 +120,8 @@ test(
       "-w",
       "json",
     );
-    // With the key that orders them.
-    expect(JSON.parse(keys).count).toBe(GRANTS + 3);
+    // With the key that orders them, and the cutoff of --all.
+    expect(JSON.parse(keys).count).toBe(GRANTS + 4);
   },
   TIMEOUT_MS,
 );
