@@ -10,4 +10,5 @@ HOME=/tmp/alice setpriv --reuid 1000 --regid 1000 --clear-groups kiseki mount /t
 timeout 5 strace -qq -e trace=poll -o /tmp/trace -p "$(pgrep -f 'mount-process /tmp/alice')" || true
 # poll([{fd=20, events=POLLIN}, {fd=5, events=POLLIN}], 2, 20) = 0
 sed -nE 's/.*\], ([0-9]+), ([0-9]+)\).*/\1 descriptors, timeout \2 ms/p' /tmp/trace | sort | uniq -c
-report "descriptors: $(sed -nE 's/.*\], ([0-9]+), [0-9]+\).*/\1/p' /tmp/trace | sort -u | xargs)"
+# Only waits count. The mount also checks its device alone, without waiting, before it goes to sleep.
+report "descriptors: $(sed -nE 's/.*\], ([0-9]+), [1-9][0-9]*\).*/\1/p' /tmp/trace | sort -u | xargs)"
