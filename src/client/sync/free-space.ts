@@ -54,7 +54,12 @@ async function* remedies(run: Run, source: Directory, destination: Directory): A
   if (deletesBefore === true) {
     // The space of the last attempt's partial file must be free before it is measured.
     await destination.tree.sync();
-    if (!(await oldVersions.deleteIfResultFits())) return;
+    // That attempt may also have freed space after it was refused, as when a hard link replaced a file.
+    if (await oldVersions.mayStay()) {
+      yield;
+      await destination.tree.sync();
+    }
+    if (run.counts.failures > 0 || !(await oldVersions.deleteIfResultFits())) return;
   } else {
     if (mayDeleteBefore === undefined) return;
     // The caller measures the free space, so no partial entry may hold any.

@@ -49,6 +49,12 @@ export class OldVersions {
     this.#destination = destination;
   }
 
+  /** Whether the rest of the copy seems to fit next to them. */
+  async mayStay(): Promise<boolean> {
+    const plans = await planSpace(this.#run, this.#source, this.#destination, this.#run.options.shard);
+    return this.#run.counts.failures === 0 && plans.every((plan) => shortagesOf(plan).length === 0);
+  }
+
   /** For a caller that has measured the space itself. */
   async deleteAll(): Promise<boolean> {
     const plans = await planSpace(this.#run, this.#source, this.#destination, this.#run.options.shard);

@@ -18,7 +18,7 @@ import { syncEndpoints } from "./sync-endpoints.ts";
 import { type Description, describeTree, fillRandomly, inodesOf, NAMES, pick, withLinkGroups } from "./testing/random-trees.ts";
 import { TestTenant } from "./testing/tenant.ts";
 import type { Directory } from "./tree.ts";
-import { VfsTree } from "./vfs-tree.ts";
+import { VfsDirectory, VfsTree } from "./vfs-tree.ts";
 
 const ROUNDS = IS_LONG ? 1_000 : 40;
 const TIMEOUT_MS = ROUNDS * 3_000;
@@ -156,6 +156,16 @@ test(
   },
   TIMEOUT_MS,
 );
+
+test("[SYNC-8] --delete-before succeeds if space became free just after the last refusal", async () => {
+  const [from, to] = [local(), remote()];
+  await Bun.write(join(from, "a"), "new");
+  const refuse = () => Promise.reject(new FsError("EDQUOT"));
+  // The second attempt creates the entries one by one.
+  using _full = spyOn(VfsDirectory.prototype, "createFile").mockImplementationOnce(refuse).mockImplementationOnce(refuse);
+  expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: true }))).toBe("ok");
+  expect(withLinkGroups(await described(to))).toEqual(withLinkGroups(await described(from)));
+});
 
 test("[SYNC-8] at the quota, a file replaces a directory with entries only if that is deleted first", async () => {
   const [from, to] = [local(), remote()];
