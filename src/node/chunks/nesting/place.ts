@@ -45,11 +45,15 @@ function isDataDirectory(path: string): boolean {
 
 /** `path` is absolute, and need not exist. */
 export function directoryPlace(path: string): Place {
-  const name = canonicalPath(path);
+  return canonicalPlace(canonicalPath(path));
+}
+
+function canonicalPlace(name: string): Place {
   return {
     kind: "directory",
     name,
-    parent: () => (name === "/" ? null : directoryPlace(dirname(name))),
+    // A parent is not resolved again. Under QEMU's user mode, "/" resolves to a directory below itself.
+    parent: () => (name === "/" ? null : canonicalPlace(dirname(name))),
     child: (child) => directoryPlace(join(name, child)),
     async children() {
       const entries = await readdir(name, { withFileTypes: true }).catch((error: unknown) => {
