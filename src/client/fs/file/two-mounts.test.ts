@@ -153,3 +153,13 @@ test(
   },
   TIMEOUT_MS,
 );
+
+test("inline bytes keep their places when an overwrite splits them and an append moves them into a chunk", async () => {
+  const [first, more] = [randomBytes(10_000).toHex(), randomBytes(10_000).toHex()];
+  await b.put("grown", first);
+  const file = await a.open("grown");
+  await a.write(file, "new", 100);
+  await a.write(file, more, first.length);
+  await a.close(file);
+  expect(await b.read("grown")).toBe(`${first.slice(0, 100)}new${first.slice(103)}${more}`);
+});
