@@ -105,7 +105,9 @@ export class Entries {
 
   /** Whether `existing` may stay as the copy of `source`. A shard cannot see whether another one keeps its further names for another file. */
   #claim(existing: Stat, source: Stat): boolean {
-    return this.#links.claim(existing, source) && (this.#run.shard.isWhole || existing.nlink <= source.nlink);
+    // During the verification, a renamed hard link still has its former name too.
+    const mayHaveMoreNames = this.#run.shard.isWhole || (this.#mode === "verify" && source.nlink > 1);
+    return this.#links.claim(existing, source) && (mayHaveMoreNames || existing.nlink <= source.nlink);
   }
 
   async #hasSameContent({ source, destination, name, target, stat, advance }: Entry, existing: Stat): Promise<boolean> {

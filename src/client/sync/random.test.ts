@@ -1,6 +1,6 @@
 /** Syncs and restores generated pairs of trees, with links, changes of type, overlaps, quotas and injected errors. */
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
-import { mkdtempSync, rmSync } from "node:fs";
+import { linkSync, mkdtempSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { FsError } from "#client/fs/posix/errno.ts";
@@ -165,6 +165,28 @@ test("[SYNC-8] --delete-before succeeds if space became free just after the last
   using _full = spyOn(VfsDirectory.prototype, "createFile").mockImplementationOnce(refuse).mockImplementationOnce(refuse);
   expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: true }))).toBe("ok");
   expect(withLinkGroups(await described(to))).toEqual(withLinkGroups(await described(from)));
+});
+
+test("[SYNC-3] shards verify a renamed hard link, whose former name goes only afterwards", async () => {
+  const [from, to] = [local(), remote()];
+  await Bun.write(join(from, "kept"), "content");
+  await Bun.write(join(from, "below/other"), "other");
+  linkSync(join(from, "kept"), join(from, "below/0"));
+  await sync(from, to, {});
+  // The former name belongs to either shard in turn.
+  for (let name = 1; name <= 6; name++) {
+    renameSync(join(from, `below/${name - 1}`), join(from, `below/${name}`));
+    for (const index of [1, 2])
+      expect(await outcomeOf(sync(from, to, { deletes: true, verifies: true, shard: { index, count: 2 } }))).toBe("ok");
+    expect(withLinkGroups(await described(to))).toEqual(withLinkGroups(await described(from)));
+  }
+});
+
+test("[SYNC-3] an extended attribute that another shard removes after its listing counts as absent", async () => {
+  using directory = await create(remote());
+  await directory.setXattr("user.kept", Uint8Array.of(1));
+  using _listed = spyOn(namespaces.opened.filesystem, "listxattr").mockResolvedValueOnce(["user.removed", "user.kept"]);
+  expect([...(await directory.xattrs()).keys()]).toEqual(["user.kept"]);
 });
 
 test("[SYNC-8] at the quota, a file replaces a directory with entries only if that is deleted first", async () => {

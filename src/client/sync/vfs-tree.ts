@@ -23,6 +23,7 @@ import {
   type DirectoryTraits,
   errnoOf,
   type File,
+  ignoring,
   type ListedName,
   PRIVATE_DIRECTORY,
   PRIVATE_FILE,
@@ -122,7 +123,9 @@ class VfsNode implements TreeNode {
 
   async xattrs(): Promise<Map<Name, Uint8Array>> {
     const found = new Map<Name, Uint8Array>();
-    for (const name of await this.vfs.listxattr(this.ino)) found.set(name, await this.vfs.getxattr(this.ino, name));
+    const read = async (name: Name): Promise<unknown> => found.set(name, await this.vfs.getxattr(this.ino, name));
+    // Another shard may remove one after the listing.
+    for (const name of await this.vfs.listxattr(this.ino)) await ignoring([Errno.ENODATA], read(name));
     return found;
   }
 
