@@ -15,7 +15,8 @@ const GENERATIONS = IS_LONG ? 4 : 2;
 /** The node waits 5 s for the leases of a killed client. */
 const KILLS_PER_TREE = IS_LONG ? 12 : 2;
 const SCRIPT = join(import.meta.dir, "random_tree.py");
-const PARTIAL = /\/\.kiseki-sync\.[0-9a-f.]+$/;
+/** A directory that replaces a file is filled under a partial name too. */
+const PARTIAL = /\/\.kiseki-sync\.[0-9a-f.]+(\/|$)/;
 /** Filesystems round extents differently. Any hole of the trees is larger. */
 const ROUNDING_BYTES = 512 * 1024;
 
@@ -125,7 +126,9 @@ async function syncAndCompare(chance: Chance, source: Side, destination: Side, k
 
   const [original, copy] = [await describe(source.path), await describe(destination.path)];
   const isSynced = (path: string): boolean => path in original && !(excludes && /\.skip(\/|$)/.test(path));
-  expect(comparable(copy, isSynced), context).toEqual(comparable(await describe(expected), isSynced));
+  // rsync keeps a hard link between two equal symbolic links that the source has apart, so the source decides on links.
+  const byRsync = Object.entries(await describe(expected)).map(([path, entry]) => [path, { ...entry, inode: original[path]?.inode }]);
+  expect(comparable(copy, isSynced), context).toEqual(comparable(Object.fromEntries(byRsync), isSynced));
   for (const path of Object.keys(copy).filter(isSynced))
     expect(copy[path].allocatedBytes, `${context}: ${path}`).toBeLessThanOrEqual(original[path].allocatedBytes + ROUNDING_BYTES);
   const again = JSON.parse(await runOk(KISEKI, ["sync", ...args, "--json"], { env }));
