@@ -104,7 +104,8 @@ async function syncAndCompare(chance: Chance, source: Side, destination: Side, k
   }
 
   const expected = join(tempDirectory("expected-"), "tree");
-  const rsync = ["-aHAXS", "--numeric-ids", "--modify-window=-1", "--ignore-times"];
+  // With incremental recursion, rsync can wait for ever in a tree with hard links.
+  const rsync = ["-aHAXS", "--no-inc-recursive", "--numeric-ids", "--modify-window=-1", "--ignore-times"];
   if (existsSync(destination.path) && (!deletes || excludes)) await runOk("rsync", [...rsync, `${destination.path}/`, expected]);
   const runReference = () => run("rsync", [...rsync, ...shared, `${source.path}/`, expected]);
   const first = await runReference();
