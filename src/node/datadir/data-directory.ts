@@ -188,9 +188,11 @@ export class DataDirectory {
     throw new Error(`${this.path}: a node of a cluster has this directory, so it holds only part of the data; ${instead}`);
   }
 
-  /** Tenants that have data here. */
+  /** Tenants that have data here, sorted by name. */
   tenantNames(): string[] {
-    return readdirSync(this.tenants).filter((name) => TENANT_NAME_PATTERN.test(name));
+    return readdirSync(this.tenants)
+      .filter((name) => TENANT_NAME_PATTERN.test(name))
+      .sort();
   }
 
   /** Writes the listening address to DIR/listen. null removes the file. */
