@@ -34,7 +34,7 @@ export async function runFile(job: Job, options: RunOptions, abort: AbortSignal)
   const { seed, pausesServers, usesScratchDisks, measuresCpu } = options;
   const begin = performance.now();
   const directory = mkdtempSync(join(tmpdir(), "kiseki-test-"));
-  const hasDisk = usesScratchDisks && (await mountScratchDisk(directory));
+  const hasDisk = usesScratchDisks && (await mountScratchDisk(directory, seed));
   // Some tests switch to another user, who must reach their mounts.
   chmodSync(directory, 0o755);
   const [reportPath, outputPath] = [join(directory, "report.xml"), join(directory, "output")];

@@ -158,6 +158,14 @@ test("a file gets a scratch disk, which is gone afterwards", async () => {
   expect({ ok, type, exists: existsSync(path) }).toEqual({ ok: true, type: "ext4", exists: false });
 });
 
+test("the seed decides the order in which a scratch disk lists a directory", async () => {
+  const file = fixture("order", `note(Bun.spawnSync(["bash", "-c", 'cd "$TMPDIR"; touch {a..z}; printf %s $(ls -U)']).stdout); ${PASSES}`);
+  for (const seed of [1, 1, 999_999_999_999_999]) await runAll([file], { usesScratchDisks: true, seed });
+  const [first, again, other] = file.notes();
+  expect(again).toBe(first);
+  expect(other).not.toBe(first);
+});
+
 test("a file that exceeds its time limit fails", async () => {
   const { ok, last, text } = await runAll([fixture("hangs", HANGS, { timeoutMs: 300 })]);
   expect(text).toContain("hangs: stopped at the time limit for one file");

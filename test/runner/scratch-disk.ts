@@ -11,11 +11,17 @@ const SIZE = "64G";
 const FEATURES = "^has_journal,^resize_inode,sparse_super2";
 const LAYOUT = "lazy_itable_init=1,nodiscard,num_backup_sb=0,packed_meta_blocks=1";
 
+/** This UUID decides the order in which ext4 lists a directory. mkfs would choose a random one, and a run could not be repeated. */
+function hashSeed(seed: number): string {
+  const digits = seed.toString(16).padStart(16, "0");
+  return `00000000-0000-4000-${digits.slice(0, 4)}-${digits.slice(4)}`;
+}
+
 /** Covers an empty directory. Returns false if that is impossible, as without loop devices. */
-export async function mountScratchDisk(directory: string): Promise<boolean> {
+export async function mountScratchDisk(directory: string, seed: number): Promise<boolean> {
   // The mount hides its own image, which is later deleted with the directory.
   const image = `${directory}/image`;
-  const created = await $`/sbin/mkfs.ext4 -q -O ${FEATURES} -E ${LAYOUT} ${image} ${SIZE}`.quiet().nothrow();
+  const created = await $`/sbin/mkfs.ext4 -q -O ${FEATURES} -E ${LAYOUT},hash_seed=${hashSeed(seed)} ${image} ${SIZE}`.quiet().nothrow();
   if (created.exitCode !== 0) return false;
   return (
     (await $`mount -t ext4 -o loop,nobarrier,noinit_itable,no_prefetch_block_bitmaps ${image} ${directory}`.quiet().nothrow()).exitCode ===
