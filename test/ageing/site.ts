@@ -4,6 +4,7 @@ import { dirname, join } from "node:path";
 import { Key } from "#node/cluster/layout/key-layout.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { until } from "../support/deadline.ts";
+import { FAKETIME_LIBRARY } from "../support/faketime.ts";
 import { KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
 
@@ -29,9 +30,9 @@ export class Site {
   #days = 0;
   #nodesAdded = 0;
 
-  private constructor(etcd: TestEtcd | null, library: string) {
+  private constructor(etcd: TestEtcd | null) {
     this.etcd = etcd;
-    this.#nodeEnv = { LD_PRELOAD: library, FAKETIME_TIMESTAMP_FILE: this.#clock, FAKETIME_CACHE_DURATION: "1" };
+    this.#nodeEnv = { LD_PRELOAD: FAKETIME_LIBRARY, FAKETIME_TIMESTAMP_FILE: this.#clock, FAKETIME_CACHE_DURATION: "1" };
     this.#clientEnv = { ...this.#nodeEnv, DONT_FAKE_MONOTONIC: "1" };
     writeFileSync(this.#clock, "+0d");
     mkdirSync(this.#store);
@@ -40,7 +41,7 @@ export class Site {
   /** More than one node form a cluster. A single node keeps its chunks on its disk. */
   static async start(nodes: number): Promise<Site> {
     const etcd = nodes > 1 ? await TestEtcd.start({ members: 3, certificateDays: ETCD_CERTIFICATE_DAYS }) : null;
-    const site = new Site(etcd, (await runOk("faketime", ["now", "printenv", "LD_PRELOAD"])).trim());
+    const site = new Site(etcd);
     const options = ["--lease", LEASE, "--chunks", site.#store, "--out", site.#clusterFile];
     if (etcd !== null) await site.#untilOk("cluster", "init", ...etcd.options, ...options);
     for (let i = 0; i < nodes; i++) await site.#addNode();

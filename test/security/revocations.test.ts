@@ -11,6 +11,7 @@ import { revocationLine, textOfLines } from "#common/pki/revocation-lines.ts";
 import { readRevoked } from "#common/pki/revoked.ts";
 import { copyOf, newDirectory, refused, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
+import { FAKETIME_LIBRARY } from "../support/faketime.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { grantsOf, type IssuedGrant, issueGrantFile, jobGrants, revokeAt, writeRevokedGrants } from "../support/node/grants.ts";
 import { auditLogOf, connect, identityIn } from "../support/node/modified-client.ts";
@@ -36,8 +37,8 @@ function untilRevoked(nodes: readonly TestNode[], grants: readonly IssuedGrant[]
   return until(async () => (await answers()).every((answer) => answer.includes("revoked")), "every node to refuse the grants");
 }
 
-async function clockAt(offset: string): Promise<Record<string, string>> {
-  return { LD_PRELOAD: (await runOk("faketime", ["now", "printenv", "LD_PRELOAD"])).trim(), FAKETIME: offset, DONT_FAKE_MONOTONIC: "1" };
+function clockAt(offset: string): Record<string, string> {
+  return { LD_PRELOAD: FAKETIME_LIBRARY, FAKETIME: offset, DONT_FAKE_MONOTONIC: "1" };
 }
 
 const pkiOf = ({ dataDir }: TestNode): string => join(dataDir, "pki");
@@ -56,7 +57,7 @@ test("[REVOKE-2] a clock far ahead lifts no revocation, loses no record, and hid
   ];
   expect(await revokeAt(first, "--serial", leaver.serial)).toMatchObject({ status: 0 });
   await first.stop();
-  const env = await clockAt("+60d");
+  const env = clockAt("+60d");
   const ahead = await TestNode.start({ dataDir, env });
   await until(() => existsSync(join(dataDir, "proven-time.json")), "the node to look for expired grants");
   await runOk(KISEKI, ["tenant", "revoke", "t", "--ca", pkiOf(ahead), "--label", "job"], { env });
@@ -287,18 +288,18 @@ test("[REVOKE-4] --all covers certificates, issuers and grants that a restore ha
   await first.restart();
   // The restore also forgets this revocation.
   await revokeAt(first, "--all");
-  const lost = await renewed(pkiOf(first), await clockAt("+30m"));
+  const lost = await renewed(pkiOf(first), clockAt("+30m"));
   const issuer = { file: join(tempDirectory(), "issuer.json") };
   await runOk(KISEKI, ["tenant", "issuer", "t", "--ca", pkiOf(first), "--credentials", lost.file, "--out", issuer.file]);
   const forgotten = [lost, issuer, await issueGrantFile(first, lost.file)];
   await first.stop();
 
-  await runOk(KISEKI, ["tenant", "revoke", "t", "--data-dir", dataDir, "--all"], { env: await clockAt("+400d") });
+  await runOk(KISEKI, ["tenant", "revoke", "t", "--data-dir", dataDir, "--all"], { env: clockAt("+400d") });
   await using node = await TestNode.start({ dataDir, args: ["--chunk-servers", "1"] });
   for (const one of forgotten) expect(await answerOf(node, one)).toContain("revoked by kiseki tenant revoke --all");
   const unrecorded = join(tempDirectory(), "pki");
   await runOk("cp", ["-a", pkiOf(node), unrecorded]);
-  const second = await renewed(unrecorded, await clockAt("-30d"));
+  const second = await renewed(unrecorded, clockAt("-30d"));
   expect(second.said).not.toContain("stays valid");
   const session = await connect(node.addr, identityIn(second.file));
   const servers = async () => (await session.call("chunkServers", {})).response.servers.filter(({ address }) => address !== node.addr);
