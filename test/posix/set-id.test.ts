@@ -38,6 +38,29 @@ lab.same(
 );
 
 lab.same(
+  "[ATTR-4] the kernel drops the set-id bits of a sparse file, however soon after close() it checks the permissions",
+  py`
+    import ctypes, time
+    AT_FDCWD, AT_STATX_DONT_SYNC, STATX_MODE, MODE_AT = -100, 0x4000, 2, 28
+    def cached_mode(path):
+        result = ctypes.create_string_buffer(256)
+        assert ctypes.CDLL(None).statx(AT_FDCWD, path.encode(), AT_STATX_DONT_SYNC, STATX_MODE, result) == 0
+        return oct(ctypes.c_uint16.from_buffer(result, MODE_AT).value)
+    def mode_after(pause_us):
+        path = str(pause_us)
+        put(path, "content"); os.chmod(path, 0o6777)
+        with_fd(path, os.O_RDWR, lambda fd: (os.read(fd, 1), fallocate(fd, 0, 0, 10000)))
+        end = time.monotonic_ns() + 1000 * pause_us
+        while time.monotonic_ns() < end: pass
+        os.access(path, os.X_OK)
+        return cached_mode(path)
+    os.chmod(".", 0o777)
+    as_user(1001, 1001, lambda: show("modes", sorted({mode_after(pause_us) for pause_us in range(300)})))
+  `,
+  { shows: ["modes: ['0o100777']"] },
+);
+
+lab.same(
   "[ATTR-4] each change of the content or the owner clears file capabilities",
   py`
     # struct vfs_cap_data, revision 2, effective: cap_net_raw.

@@ -189,7 +189,8 @@ export class Volume {
     const { hidesHoles } = inode;
     this.#countHandle(handle, -1);
     if (inode.content.readerCount === inode.openCount - 1) inode.inKernel.hasCachedWriters = false;
-    if (inode.hidesHoles !== hidesHoles) void this.namespace.kernel?.invalidateAttributes(inode.ino);
+    // close() has returned by now. If this overtook the GETATTR of an execve(), the kernel would ignore the reply and keep the old mode.
+    if (inode.hidesHoles !== hidesHoles && !inode.inKernel.hasLostSetId) void this.namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */

@@ -132,6 +132,7 @@ export class FileWrites {
    */
   async #invalidateIfModeChanged(inode: Inode, before: number): Promise<void> {
     if (inode.mode === before) return;
+    inode.inKernel.hasLostSetId = true;
     // After a failure the write stays buffered, and fsync reports that.
     if (inode.pending?.mode !== undefined && !this.#namespace.order.mayBufferAttributes(inode))
       await this.flush(inode).catch(() => undefined);

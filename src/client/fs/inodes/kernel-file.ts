@@ -21,6 +21,8 @@ export class KernelFile implements KernelView {
   access: KernelView["access"] = null;
   wasRead = false;
   hasCachedWriters = false;
+  /** A change of the content has cleared set-id bits. The kernel honours them until it has accepted newer attributes. */
+  hasLostSetId = false;
   /** Open writable handles whose writes the kernel buffers (writeback_cache). */
   bufferingWriters = 0;
   readonly #file: CachedFile;
