@@ -83,6 +83,8 @@ cp "$2" "$1/root/run/kiseki.deb"
 cp "$0" "$1/root/run/script"
 # A machine that has run the tests has some of these.
 for directory in etc/kiseki var/lib/kiseki var/log/kiseki; do rm -rf "$1/root/$directory"; done
+# Each installation would otherwise index all manual pages of the machine.
+rm -f "$1/root/var/lib/man-db/auto-update"
 # All that is new, but for what dpkg, its triggers and the programs that add users keep for themselves.
 left() {
   find "$1/upper" -mindepth 1 ! -type c | sed "s,^$1/upper,," | while IFS= read -r path; do

@@ -29,8 +29,8 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
 const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,store/store}.test.ts"];
 const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
-/** Each saves about 15 % of a process's CPU time. A short test does not repay Bun's slowest compiler, and Go's idle threads spin. */
-const THRIFTY_RUNTIMES: Variables = { BUN_JSC_useFTLJIT: "0", GOMAXPROCS: "1" };
+/** These save CPU time. A short test does not repay Bun's slowest compiler. Go's idle threads spin, and it collects a small heap often. */
+const THRIFTY_RUNTIMES: Variables = { BUN_JSC_useFTLJIT: "0", GOMAXPROCS: "1", GOGC: "400" };
 
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {

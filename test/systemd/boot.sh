@@ -55,6 +55,8 @@ unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child --mount-pro
   mount --bind "$1" "$root/run/test"
   # A machine that has run the tests has some of these.
   rm -rf "$root"/etc/kiseki "$root"/var/lib/kiseki "$root"/var/log/kiseki
+  # Each installation would otherwise index all manual pages of the machine.
+  rm -f "$root/var/lib/man-db/auto-update"
   : > "$root/etc/fstab"
   cat > "$root/etc/systemd/system/test.service" << END
 [Unit]

@@ -14,6 +14,8 @@ const KERNEL_ARGS = [
   ...["quiet", "panic=-1", "mitigations=off", "cryptomgr.notests"],
   // Every process has its libraries at the same addresses, so QEMU translates them once.
   "norandmaps",
+  // Checking and calibrating the timers spins on `pause`, which takes more than half of a boot under emulation.
+  ...["no_timer_check", "nolapic_timer"],
   // Clearing and copying memory is slow under emulation, most of all with `rep` instructions, which X86_FEATURE_REP_GOOD (112) selects.
   ...["init_on_alloc=0", "transparent_hugepage=never", "clearcpuid=112"],
 ];
