@@ -77,8 +77,8 @@ test("[POLICY-3] cache_enabled=false: nothing is cached in cache_dir or memory, 
   const cache = join(tempDirectory("no-cache-"), "cache");
   await using mount = await TestMount.mount(node, { args: ["--cache-dir", cache, "-o", "cache_mode=pinned"] });
   expect(await cacheStats(mount)).toMatchObject({ mode: "bypass", l2: null });
-  await runOk("bash", ["-c", "head -c 20000000 /dev/urandom | tee big | sha256sum > sum"], { cwd: mount.path });
-  await runOk("bash", ["-c", "sync; sha256sum big >/dev/null; for i in 1 2 3; do sha256sum < big | cmp - sum; done"], { cwd: mount.path });
+  await runOk("bash", ["-c", "head -c 20000000 /dev/urandom | tee big | cksum > sum"], { cwd: mount.path });
+  await runOk("bash", ["-c", "sync; cksum big >/dev/null; for i in 1 2 3; do cksum < big | cmp - sum; done"], { cwd: mount.path });
   // Read-ahead data that the page cache made unnecessary is dropped after two seconds.
   await untilStats(mount, ({ l1 }) => l1.bytes === 0);
   expect(existsSync(cache)).toBeFalse();
@@ -146,7 +146,7 @@ test("with an unreadable policy mounts work without caching, and the node logs t
   await using mount = await TestMount.mount(node);
   expect((await cacheStats(mount)).mode).toBe("bypass");
   expect(node.log()).toContain("policy.json can't be read, so new sessions cache nothing until it is corrected");
-  await runOk("sha256sum", ["big"], { cwd: mount.path });
+  await runOk("cksum", ["big"], { cwd: mount.path });
   await mount.unmount();
 });
 

@@ -22,7 +22,7 @@ const TREE =
 const ONLY_PROGRESS = /^(kiseki: (backup|import): \d+ of \d+ chunks, .*\n)*$/;
 const succeeded = () => ({ status: 0, stderr: expect.stringMatching(ONLY_PROGRESS) });
 const sums = (path: string): Promise<string> =>
-  runOk("bash", ["-c", "find . -type f -print0 | sort -z | xargs -0 sha256sum; find . -printf '%P %m %y %l\\n' | sort"], { cwd: path });
+  runOk("bash", ["-c", "find . -type f -print0 | sort -z | xargs -0 cksum; find . -printf '%P %m %y %l\\n' | sort"], { cwd: path });
 
 test("[BACKUP-4] files, names and limits are imported and replicated, and a killed import resumes", async () => {
   const etcd = await TestEtcd.start();

@@ -52,12 +52,12 @@ test("[SPACE-1] deleted, truncated and overwritten data is freed on the node's d
   await write("overwritten", 8);
   await write("kept", 8);
   expect(storedBytes()).toBeGreaterThan(60 * MIB);
-  const sum = await runOk("sha256sum", ["kept"], { cwd: mount.path });
+  const sum = await runOk("cksum", ["kept"], { cwd: mount.path });
   await runOk("rm", ["deleted"], { cwd: mount.path });
   await runOk("truncate", ["-s", "0", "truncated"], { cwd: mount.path });
   await write("overwritten", 8);
   await untilStored(16 * MIB);
-  expect(await runOk("sha256sum", ["kept"], { cwd: mount.path })).toBe(sum);
+  expect(await runOk("cksum", ["kept"], { cwd: mount.path })).toBe(sum);
   await runOk("rm", ["overwritten", "kept"], { cwd: mount.path });
   await untilStored(0);
 });
@@ -95,7 +95,7 @@ for name, data, sync in (("large", os.urandom(8 << 20), True), ("twice", os.uran
 
 test("[SPACE-2] a deleted file stays intact while it is open, and is freed when it is closed", async () => {
   const program = `
-import hashlib, os, sys
+import os, sys
 fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 os.unlink(sys.argv[1])
 data = os.urandom(96 << 20)
@@ -104,7 +104,7 @@ print("written", flush=True)
 sys.stdin.readline()
 os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 read = b"".join(os.pread(fd, 1 << 20, i << 20) for i in range(96))
-sys.exit(0 if hashlib.sha256(read).digest() == hashlib.sha256(data).digest() else 1)
+sys.exit(0 if read == data else 1)
 `;
   // A small L1, so most of the file exists only on the node.
   const small = await TestMount.mount(node, { args: ["-o", "cache_l1_max=64M"] });
@@ -175,7 +175,7 @@ test("[SPACE-5] kiseki gc reports and frees garbage, on a running node and in a 
   const gc = (...more: string[]) => run(KISEKI, ["gc", ...more]);
   expect(await gc(...args)).toMatchObject({ status: 0, stdout: "t: freed 0 chunks (0 B) of 0 chunks (0 B)\n" });
   await write("kept", 8);
-  const sum = await runOk("sha256sum", ["kept"], { cwd: mount.path });
+  const sum = await runOk("cksum", ["kept"], { cwd: mount.path });
   const before = JSON.parse((await gc(...args, "--json", "--dry-run")).stdout);
   expect(before).toMatchObject({ tenant: "t", dryRun: true, freedChunks: 0, keptChunks: 0 });
   expect(before.bytes).toBeGreaterThan(8 * MIB - 1);
@@ -196,7 +196,7 @@ test("[SPACE-5] kiseki gc reports and frees garbage, on a running node and in a 
   await node.restart();
   mount = await TestMount.mount(node);
   expect((await runOk("stat", ["-c", "%s", "kept"], { cwd: mount.path })).trim()).toBe(String(8 * MIB));
-  expect(await runOk("sha256sum", ["kept"], { cwd: mount.path })).toBe(sum);
+  expect(await runOk("cksum", ["kept"], { cwd: mount.path })).toBe(sum);
   await mount.unmount();
 });
 

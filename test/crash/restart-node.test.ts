@@ -55,9 +55,9 @@ async function expectWritten(directory: string, count: number): Promise<void> {
   expect((await runOk("find", [".", "-mindepth", "1", "-printf", "%y %n %P\\n"], { cwd: directory })).trim().split("\n").sort()).toEqual(
     expected.sort(),
   );
-  const sums = await runOk("bash", ["-c", "cat $(ls -v | grep ^link-) | sha256sum"], { cwd: directory });
+  const sums = await runOk("bash", ["-c", "cat $(ls -v | grep ^link-) | cksum"], { cwd: directory });
   const local = "import sys\nfor i in range(int(sys.argv[1])): sys.stdout.write(f'content {i}\\n' * (i % 2000))";
-  expect(sums).toBe(await runOk("bash", ["-c", `python3 -c "$1" ${count} | sha256sum`, "bash", local]));
+  expect(sums).toBe(await runOk("bash", ["-c", `python3 -c "$1" ${count} | cksum`, "bash", local]));
 }
 
 for (const signal of ["SIGTERM", "SIGKILL"] as const) {
@@ -121,7 +121,7 @@ os.setxattr("small", "user.a", b"b")
 test("a read that began while the node was down completes when it is back", async () => {
   const mount = await TestMount.mount(node, { args: ["-o", "cache_mode=bypass"] });
   await node.kill();
-  const reader = run("sha256sum", [join(mount.path, "fsynced")]);
+  const reader = run("cksum", [join(mount.path, "fsynced")]);
   await Bun.sleep(1_000);
   await node.restart();
   const { status, stderr } = await reader;
@@ -138,10 +138,10 @@ test("a large file is intact although the node is killed twice while it is writt
     await node.restart("SIGKILL");
   }
   await writer;
-  const expected = await runOk("bash", ["-c", `python3 -c "$1" | sha256sum`, "bash", source]);
+  const expected = await runOk("bash", ["-c", `python3 -c "$1" | cksum`, "bash", source]);
   await mount.unmount();
   const elsewhere = await TestMount.mount(node);
-  expect(await runOk("bash", ["-c", "sha256sum < large"], { cwd: elsewhere.path })).toBe(expected);
+  expect(await runOk("bash", ["-c", "cksum < large"], { cwd: elsewhere.path })).toBe(expected);
   await elsewhere.unmount();
 });
 

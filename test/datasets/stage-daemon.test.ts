@@ -14,7 +14,7 @@ const SIZES = { "/data": "5.1 MiB", "/slow": "57.2 MiB" };
 
 let node: TestNode;
 let logFile: string;
-/** sha256 of /data/large. */
+/** The checksum of /data/large. */
 let sum: string;
 
 beforeAll(async () => {
@@ -34,7 +34,7 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 async function sumOf(path: string): Promise<string> {
-  return (await runOk("sha256sum", [path])).split(" ")[0] ?? "";
+  return (await runOk("cksum", [path])).split(" ")[0] ?? "";
 }
 
 interface Settings {

@@ -10,8 +10,7 @@ afterAll(cleanUp);
 
 const FILES = 60;
 const KILLS = 8;
-const sums = (path: string): Promise<string> =>
-  runOk("sh", ["-c", 'cd "$1" && find . -type f | LC_ALL=C sort | xargs sha256sum', "sh", path]);
+const sums = (path: string): Promise<string> => runOk("sh", ["-c", 'cd "$1" && find . -type f | LC_ALL=C sort | xargs cksum', "sh", path]);
 
 /** The images that look complete from outside. Maps each name to the time when it was written. */
 function wholeImages(pool: string): Map<string, number> {

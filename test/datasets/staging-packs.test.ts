@@ -25,7 +25,7 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 const sh = (script: string, ...args: string[]): Promise<string> => runOk("sh", ["-ec", script, "sh", ...args]);
-const sums = (path: string): Promise<string> => sh('cd "$1" && find . -type f | LC_ALL=C sort | xargs sha256sum', path);
+const sums = (path: string): Promise<string> => sh('cd "$1" && find . -type f | LC_ALL=C sort | xargs cksum', path);
 const dataFiles = (pool: string): string[] => readdirSync(join(pool, "files")).map((name) => join(pool, "files", name));
 const missesOf = async (pool: string): Promise<number> => (await controlOf(pool).stats()).reads.misses;
 

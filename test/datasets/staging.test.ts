@@ -45,7 +45,7 @@ const unmountAll = async (...mounts: TestMount[]): Promise<void> => {
 /** A directory as an application sees it: names, attributes, content and extended attributes. */
 const seen = (path: string): Promise<string> =>
   sh(
-    `cd "$1" && ls -lR --time-style=full-iso . && find . -type f | LC_ALL=C sort | xargs sha256sum && find . -type l | xargs -r readlink &&
+    `cd "$1" && ls -lR --time-style=full-iso . && find . -type f | LC_ALL=C sort | xargs cksum && find . -type l | xargs -r readlink &&
     getfattr -d large`,
     path,
   );
@@ -113,10 +113,9 @@ test("[STAGE-3] with the node stopped, everything in a dataset can be listed and
   try {
     await dropKernelCache(mount);
     expect(await seen(join(mount.path, "way/to", name))).toBe(before);
-    const mapped =
-      'import mmap,sys,hashlib; f=open(sys.argv[1],"rb"); print(hashlib.sha256(mmap.mmap(f.fileno(),0,prot=mmap.PROT_READ)).hexdigest())';
-    const sum = await runOk("python3", ["-c", mapped, join(mount.path, "way/to", name, "large")]);
-    expect(before).toContain(sum.trim());
+    const mapped = 'import mmap,sys; f=open(sys.argv[1],"rb"); sys.stdout.buffer.write(mmap.mmap(f.fileno(),0,prot=mmap.PROT_READ)[:])';
+    const sum = await sh('python3 -c "$1" "$2" | cksum', mapped, join(mount.path, "way/to", name, "large"));
+    expect(before).toContain(`${sum.trim()} ./large\n`);
     expect((await sh('ls -R "$1"', join(mount.path, "way/to", name))).includes("deeper")).toBe(true);
     expect((await run("df", [mount.path])).status).toBe(0);
   } finally {

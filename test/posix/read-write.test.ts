@@ -106,19 +106,17 @@ lab.same(
 lab.same(
   "a file of 100 MB, written in pieces of 1 MB and read backwards",
   py`
-    total = hashlib.sha256()
+    written = []
     fd = os.open("f", os.O_WRONLY | os.O_CREAT, 0o644)
     for i in range(100):
         block = pattern(31 * 1024, i) * 33 + bytes([i])
-        total.update(block); os.write(fd, block)
+        written.append(block); os.write(fd, block)
     os.fsync(fd); os.close(fd)
     show("size", os.stat("f").st_size)
     fd = os.open("f", os.O_RDONLY)
     size = 31 * 1024 * 33 + 1
     pieces = [os.pread(fd, size, i * size) for i in reversed(range(100))]
-    again = hashlib.sha256()
-    for piece in reversed(pieces): again.update(piece)
-    show("same", again.hexdigest() == total.hexdigest())
+    show("same", pieces[::-1] == written)
   `,
   { shows: ["same: True"] },
 );

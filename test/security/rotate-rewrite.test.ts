@@ -75,7 +75,7 @@ done
 echo "$i"
 `;
 
-const SUMS = ["-c", "find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum; getfattr -d -m user log; stat -c '%h %s' *"];
+const SUMS = ["-c", "find . -type f -print0 | LC_ALL=C sort -z | xargs -0 cksum; getfattr -d -m user log; stat -c '%h %s' *"];
 
 test("[CRED-7] a mounted tree is re-encrypted under a concurrent writer: the tree is unchanged, and nothing uses the first key", async () => {
   const node = await startNode();
@@ -148,7 +148,7 @@ test("[CRED-14] a killed rewrite resumes, and afterwards no intermediate data ke
   await runOk("bash", fill("b"), { cwd: mount.path });
   await runOk("setfattr", ["-n", "user.of", "-v", "epoch 2", "b1"], { cwd: mount.path });
   await runOk(KISEKI, await rotateArgs(node));
-  const SUM = ["-c", "sha256sum ?[1-6]; readlink *-link*; getfattr -d b1"];
+  const SUM = ["-c", "cksum ?[1-6]; readlink *-link*; getfattr -d b1"];
   const sums = await runOk("bash", SUM, { cwd: mount.path });
 
   const before = new Set(chunkNames(node));

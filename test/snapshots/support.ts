@@ -8,7 +8,7 @@ export const snapshot = (command: string, mount: TestMount, ...args: string[]): 
 
 /** The names, attributes and content of a mount's files. */
 export const treeOf = (mount: TestMount): Promise<string> =>
-  sh(mount, "find . -type f -print0 | sort -z | xargs -0r sha256sum; find . -printf '%P %m %y %n %s %T@ %l\\n' | sort");
+  sh(mount, "find . -type f -print0 | sort -z | xargs -0r cksum; find . -printf '%P %m %y %n %s %T@ %l\\n' | sort");
 
 /** The tree of a snapshot, as a new mount shows it. */
 export async function snapshotTree(node: Pick<TestNode, "addr" | "credentials">, name: string, namespace = "default"): Promise<string> {

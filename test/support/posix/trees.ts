@@ -82,7 +82,7 @@ const DESCRIBE = `
 find . -mindepth 1 \\( ${FIND.map((words) => words.map((word) => `'${word}'`).join(" ")).join(" -o ")} \\) | LC_ALL=C sort -z | tr '\\0' '\\n'
 find . -type f -links +1 -printf '%i %P\\n' | LC_ALL=C sort -k 2 | awk '{ if (!($1 in group)) group[$1] = ++n; $1 = "group " group[$1]; print }'
 find . -print0 | LC_ALL=C sort -z | xargs -0 getfattr -h -d -m - -e hex --
-find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum --
+find . -type f -print0 | LC_ALL=C sort -z | xargs -0 cksum --
 `;
 
 /** Describes every property of a tree that an exact copy preserves, as text to compare. */
