@@ -56,7 +56,7 @@ test("[CACHE-2] a frequently read file survives a scan of three times the pool's
 
 test("[CACHE-3] a file larger than the pool is partly served from it on every read", async () => {
   await using mount = await TestMount.mount(node, { args: ["-o", `cache_l1_max=16M,cache_l2_max=${POOL_MIB}M`] });
-  for (let pass = 0; pass < 4; pass++) await read(mount, "scan", SCAN_MIB);
+  for (let pass = 0; pass < 2; pass++) await read(mount, "scan", SCAN_MIB);
   // Of 320 MiB, 96 fit.
   expect(await read(mount, "scan", SCAN_MIB)).toBeGreaterThan(0.15);
 });

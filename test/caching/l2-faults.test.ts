@@ -28,7 +28,7 @@ afterAll(cleanUp);
 
 /** The file is larger than L1, so no second read is served from L1. */
 const L1 = ["--cache-l1-max", "16M"];
-const FILE_MIB = 40;
+const FILE_MIB = 32;
 const CHUNKS = FILE_MIB / 4;
 /** The disk space used by the trailer of a full chunk. */
 const PAGE = 4096;

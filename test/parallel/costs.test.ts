@@ -165,7 +165,9 @@ test("POSIX order costs a file's only user no request, except one to write an ex
 });
 
 test("mounts that write their own 64 MiB of one file need at most 4 requests for each 4 MiB", async () => {
-  const grown = await job(py`
+  const writers = mounts.slice(0, 4);
+  const grown = await job(
+    py`
     def work(rank, mount):
         file, noise = os.open(f"{mount}/parts", os.O_RDWR | os.O_CREAT), os.urandom((1 << 20) - 2)
         barrier.wait()
@@ -173,9 +175,11 @@ test("mounts that write their own 64 MiB of one file need at most 4 requests for
         os.fsync(file)
     on_each(work)
     file = os.open(f"{MOUNTS[0]}/parts", os.O_RDONLY)
-    assert all(os.pread(file, 2, (64 * rank + 63) << 20) == bytes([rank, 63]) for rank in range(${RANKS}))
-  `);
-  expect(grown(REQUESTS) / (RANKS * 16)).toBeWithin(1, 4);
+    assert all(os.pread(file, 2, (64 * rank + 63) << 20) == bytes([rank, 63]) for rank in range(len(MOUNTS)))
+  `,
+    writers,
+  );
+  expect(grown(REQUESTS) / (writers.length * 16)).toBeWithin(1, 4);
 });
 
 test.each(["O_WRONLY", "O_RDWR"])(

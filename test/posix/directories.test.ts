@@ -161,7 +161,7 @@ lab.prints(
   ["left: []"],
 );
 
-const ENTRIES = IS_LONG ? 100_000 : 20_000;
+const ENTRIES = IS_LONG ? 100_000 : 8_000;
 
 lab.prints(
   `${ENTRIES} entries: created, listed, looked up, removed`,

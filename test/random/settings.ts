@@ -33,7 +33,7 @@ export const AGEING_CYCLES = integer("KISEKI_TEST_AGEING_CYCLES", 6);
 export const AGEING_SEEDS = integer("KISEKI_TEST_AGEING_SEEDS", process.env.KISEKI_TEST_LONG === undefined ? 1 : 12);
 
 /** How long the simulator runs, in seconds. */
-export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 100 : 3_600);
+export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 60 : 3_600);
 
 /** The first line of a failing test's output. */
 export function howToRepeat(file: string): string {

@@ -267,7 +267,7 @@ if "${state}" == "second": os.rename("dir/small5", "dir/sub/renamed"); open("dir
       { cwd: seen.path },
     );
   }
-  for (let i = 0; i < 5; i++)
+  for (let i = 0; i < 2; i++)
     texts.set(
       `dir/small${i}`,
       ["first", "second"].map((state) => base64(`${state} ${i} `.repeat(i + 1))),

@@ -22,7 +22,7 @@ import { chunkStoreConformance, codeOf } from "#node/chunks/testing/conformance.
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
-import { IS_LONG } from "../support/long.ts";
+import { IS_LONG, longTest } from "../support/long.ts";
 import { type CephPart, TestCeph } from "../support/stores/ceph.ts";
 import { chunkStoreFaults } from "../support/stores/chunk-faults.ts";
 import { type Fault, FaultProxy, LATE_MS } from "../support/stores/fault-proxy.ts";
@@ -243,7 +243,6 @@ for (const kind of ["s3", "rados"] as const) {
   });
 }
 
-/** cluster-crash.test.ts also kills both kinds of store under a mount. */
 const UNDER_MOUNTS: ("s3" | "rados")[] = IS_LONG ? ["s3", "rados"] : ["s3"];
 
 describe.each(UNDER_MOUNTS)("a mount of three nodes with chunks in %s", (kind) => {
@@ -300,7 +299,8 @@ describe.each(UNDER_MOUNTS)("a mount of three nodes with chunks in %s", (kind) =
     await mount.unmount();
   });
 
-  test(`[CLUSTER-7] ${parts.join(", then ")} killed under load: acknowledged data is intact`, async () => {
+  // cluster-crash.test.ts also kills the OSD and radosgw under a mount.
+  longTest(`[CLUSTER-7] ${parts.join(", then ")} killed under load: acknowledged data is intact`, async () => {
     await using mount = await TestMount.mount(cluster);
     let isOver = false;
     const writing = Promise.all(

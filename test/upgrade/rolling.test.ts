@@ -19,12 +19,14 @@ async function restart(node: TestNode, binary: string): Promise<void> {
   await node.restart();
 }
 
+/** In every run, 0.1.0 meets the cluster's test below, and its single node is rolled back in stored-formats.test.ts. */
 const LONG_RELEASES = [
+  [OLD_VERSION, "49f8500"],
   ["0.4.0", "01afa83"],
   ["0.5.0", "570f43d"],
 ] as const;
 
-test.each([[OLD_VERSION, "49f8500"], ...(IS_LONG ? LONG_RELEASES : []), ["0.6.0", "0790f0e"]] as const)(
+test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.6.0", "0790f0e"]] as const)(
   "a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced",
   async (version, release) => {
     const old = await releaseBinary(release);

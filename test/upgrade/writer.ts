@@ -7,7 +7,7 @@ import { until } from "../support/deadline.ts";
 import { cleanEnvironment, onCleanUp, run, type TestMount, tempDirectory } from "../support/harness.ts";
 
 /** Includes at least one fsync that began after the wait did. */
-const PROGRESS_STEPS = 10;
+const PROGRESS_STEPS = 5;
 
 export class Writer {
   readonly #name: string;

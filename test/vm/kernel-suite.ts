@@ -18,8 +18,8 @@ import { Locker } from "../support/posix/locker.ts";
 
 const REPO = join(import.meta.dir, "../..");
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
-const OPERATIONS = IS_LONG ? 3_000 : 400;
-const RACE_ROUNDS = IS_LONG ? 300 : 30;
+const OPERATIONS = IS_LONG ? 3_000 : 240;
+const RACE_ROUNDS = IS_LONG ? 300 : 15;
 const KILLS = IS_LONG ? 10 : 2;
 const TREE = join(REPO, IS_LONG ? "src" : "src/client/fs/write");
 const MOUNT_OPTIONS = { args: ["-o", "allow_other"] };

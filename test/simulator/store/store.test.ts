@@ -24,10 +24,11 @@ test.each(RUNS)("[CLUSTER-6, SPACE-1] no acknowledged chunk is lost, and every d
   expect(Number(/^(\d+) chunks deleted$/m.exec(stdout)?.[1])).toBeGreaterThan(20 * seeds);
 });
 
+// Each search starts at a seed that has found the fault. If a change of the code makes that seed miss it, the search continues.
 test.each([
-  { lateMs: 0, fault: "s3-5xx", rule: "a referenced chunk is deleted" },
-  { lateMs: Number.POSITIVE_INFINITY, fault: "s3-403", rule: "refused deletions leave chunks or keys" },
-])("a client that misjudges $fault is found", async ({ lateMs, fault, rule }) => {
-  const { status, stdout } = await simulate("sabotaged.ts", lateMs, "--faults", fault, "--seed", 1, "--count", 100);
+  { lateMs: 0, fault: "s3-5xx", firstSeed: 3, rule: "a referenced chunk is deleted" },
+  { lateMs: Number.POSITIVE_INFINITY, fault: "s3-403", firstSeed: 8, rule: "refused deletions leave chunks or keys" },
+])("a client that misjudges $fault is found", async ({ lateMs, fault, firstSeed, rule }) => {
+  const { status, stdout } = await simulate("sabotaged.ts", lateMs, "--faults", fault, "--seed", firstSeed, "--count", 100);
   expect([status, /^seed \d+: ([^:]+)/m.exec(stdout)?.[1]]).toEqual([1, rule]);
 });

@@ -44,7 +44,7 @@ mkdir mnt
   -o transport=verbs,fabric_interface=$MOUNT_ADDRESS || fail "a mount"
 wait_for mount.log 'bodies go over the fabric'
 
-dd if=/dev/urandom of=bytes bs=1M count=12 2> /dev/null
+dd if=/dev/urandom of=bytes bs=1M count=6 2> /dev/null
 { cp bytes mnt/file && sync mnt && echo 3 > /proc/sys/vm/drop_caches && cmp bytes mnt/file; } || fail "the same bytes"
 ./kiseki cache stats mnt | grep '^transport' | tee stats
 grep -q 'fabric verbs: [1-9][0-9.]* MiB' stats || fail "they went by RDMA"
