@@ -81,11 +81,18 @@ class History:
         """The offset up to which no truncate can have undone the change before the call."""
         return min([change.stop, *(cut.stop for cut in self.truncates if cut.returned > change.began and cut.began < call.returned)])
 
+    def may_move(self, change: Call, call: Call) -> bool:
+        """Whether a size can include this append at another offset, because another mount's truncate overlaps both (SHARE-3)."""
+        if change.name != "append" or call.name not in ("fstat", "lseek"):
+            return False
+        began, returned = max(change.began, call.began), min(change.returned, call.returned)
+        return any(cut.mount != change.mount and cut.began < returned and began < cut.returned for cut in self.truncates)
+
     def check_not_short(self, call: Call, size: int) -> Iterator[str]:
         for change in self.longest_first:
             if change.stop <= size:
                 return
-            if change.returned < call.began and self.kept(change, call) > size:
+            if change.returned < call.began and self.kept(change, call) > size and not self.may_move(change, call):
                 yield f"early end: {call} met the end at {size}, after {change}"
                 return
 
@@ -96,7 +103,7 @@ class History:
             return (one for one in changes if one is not call and one.returned >= cut.began and one.began < call.returned)
 
         most = next(between(self.longest_first)).stop + sum(append.length for append in between(self.unseen))
-        if size > most:
+        if size > most and size > most + sum(write.length for write in between(self.placed) if self.may_move(write, call)):
             yield f"late end: {call} found {size} bytes of at most {most}, after {cut}"
 
     def check_piece(self, read: Call, start: int, stop: int, number: int, origin: int) -> Iterator[str]:
