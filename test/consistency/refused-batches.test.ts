@@ -118,6 +118,26 @@ async function inOrder(...steps: (() => unknown)[]): Promise<void> {
   for (const step of steps) await step();
 }
 
+/** A moves a file and a directory below a new directory, whose name B takes. */
+function movesIntoRecovered(afterMkdir: () => void): Scenario {
+  return {
+    before: { f: "old", "p/": "", "p/g": "." },
+    ours: async () => {
+      for (const path of ["x", "x/y"]) await a.mkdir(`${d}/${path}`);
+      await a.put(`${d}/x/tmp`, "A");
+      afterMkdir();
+      await a.rename(`${d}/x/tmp`, `${d}/x/y/own`);
+      await a.rename(`${d}/f`, `${d}/x/f`);
+      await a.rename(`${d}/p`, `${d}/x/y/p`);
+    },
+    theirs: async () => {
+      for (const path of ["x", "p/g"]) await b.put(`${d}/${path}`, "B");
+    },
+    after: { x: "B", f: "old", "p/g": "B" },
+    recovered: { "x/y/own": "A" },
+  };
+}
+
 const SCENARIOS: Record<string, Scenario> = {
   "both create the same file": {
     ours: () => a.put(`${d}/f`, LARGE),
@@ -149,6 +169,8 @@ const SCENARIOS: Record<string, Scenario> = {
     after: { x: "B" },
     recovered: { "x/f": "A" },
   },
+  "stored files are moved into a directory that is recovered": movesIntoRecovered(() => {}),
+  "stored files are moved into a directory that is recovered with an earlier batch": movesIntoRecovered(() => a.startBatch()),
   "the parent directory is removed": {
     before: { "p/": "" },
     ours: () => a.put(`${d}/p/f`, "A"),

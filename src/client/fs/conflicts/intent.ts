@@ -75,6 +75,7 @@ export class InodeIntent {
 export interface Intent {
   readonly inodes: ReadonlyMap<number, InodeIntent>;
   readonly origins: ReadonlyMap<number, Origin>;
+  readonly recoveredDirectories: ReadonlySet<number>;
   readonly bumps: readonly Bump[];
   /** Keys of orphan records. */
   readonly orphanDeletes: readonly Uint8Array[];
@@ -130,5 +131,6 @@ export function intentOf(batch: Batch, real: (version: number) => number): Inten
     if (check.kind === "version") inode.version = real(check.version);
     else inode.isCreated = inode.attributes !== null;
   }
-  return { inodes, origins: batch.origins, bumps, orphanDeletes: deletes.filter((key) => key[0] === KEY_KIND_ORPHAN) };
+  const { origins, recoveredDirectories } = batch;
+  return { inodes, origins, recoveredDirectories, bumps, orphanDeletes: deletes.filter((key) => key[0] === KEY_KIND_ORPHAN) };
 }

@@ -97,6 +97,18 @@ export class NameMerge {
     });
   }
 
+  /** Whether this mount has created the directory, and it ends up below .kiseki/recovered. */
+  isRecovered(dir: number): boolean {
+    for (let at = dir, depth = 0; depth < DEPTH_MAX; depth++) {
+      const inode = this.#intent.inodes.get(at);
+      if (inode?.isCreated !== true || this.merged.has(at)) return this.#intent.recoveredDirectories.has(at);
+      const [own] = this.slotsOf(inode);
+      if (own === undefined) return true;
+      at = own[1].dir.number;
+    }
+    return false;
+  }
+
   async #findRemovals(inode: InodeIntent): Promise<void> {
     const stored = await this.#view.inode(inode.number);
     const base = inode.origin?.attributes ?? inode.attributes;
@@ -161,6 +173,8 @@ export class NameMerge {
     // Another mount has renamed it first.
     if (slots.length > 0 && removals.length < inode.removed.length) return false;
     if (inode.removed.some(({ replacement }) => this.cancelled.has(replacement))) return false;
+    // Other mounts may have used it since, and their users cannot enter the recovered directory.
+    if (slots.some(([, { dir }]) => this.isRecovered(dir.number)) && removals.some(({ dir }) => !this.isRecovered(dir))) return false;
     const isDeleted = removals.length > 0 && stored.attributes.nlink + slots.length <= removals.length;
     if (!isDirectory(stored.attributes)) return !isDeleted || !wasWrittenByOthers(inode, stored);
     if (isDeleted) return await this.#endsEmpty(stored);

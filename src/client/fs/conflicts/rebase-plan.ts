@@ -49,6 +49,8 @@ export class RebasePlan {
   readonly conflicts: Conflict[] = [];
   /** Inodes that the batch deletes and the delta keeps. */
   readonly kept: number[] = [];
+  /** Directories that the delta creates below .kiseki/recovered. */
+  readonly recoveredDirectories: number[] = [];
   readonly #intent: Intent;
   readonly #tools: PlanTools;
   readonly #names: NameMerge;
@@ -118,6 +120,7 @@ export class RebasePlan {
 
   async #create(inode: InodeIntent, ours: InodeAttributes): Promise<void> {
     if (this.merged.has(inode.number)) return;
+    if (isDirectory(ours) && this.#names.isRecovered(inode.number)) this.recoveredDirectories.push(inode.number);
     const attributes = { ...ours, nlink: 0, nameSum: NO_NAMES };
     const slots = this.#names.slotsOf(inode);
     for (const [{ name }, slot] of slots) this.#addName(inode, attributes, name, slot);

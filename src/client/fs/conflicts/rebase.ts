@@ -130,7 +130,7 @@ export class Rebase {
     for (const number of numbersOf(change)) this.#touched.add(number);
   }
 
-  #outcomeOf({ conflicts, merged, kept }: RebasePlan): RebaseOutcome {
+  #outcomeOf({ conflicts, merged, kept, recoveredDirectories }: RebasePlan): RebaseOutcome {
     const recovered = conflicts.filter((conflict) => this.#savedAs(conflict) !== null).length;
     const affected = conflicts.flatMap(({ inode: { number, origin, added, removed } }) => {
       const directories = [...added, ...removed].map(({ dir }) => dir);
@@ -140,6 +140,7 @@ export class Rebase {
     return {
       touched: [...this.#touched],
       merged: [...merged],
+      recoveredDirectories,
       kept,
       dropped: conflicts.flatMap(({ inode, dropsContent }) => (dropsContent ? inode.number : [])),
       copies: Array.from(this.#copies, ([original, { number }]) => [original, number]),

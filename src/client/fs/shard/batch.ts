@@ -24,6 +24,8 @@ export class Batch {
   readonly change = new BufferedChange();
   /** The origins of the inodes that it touches and does not create. */
   readonly origins = new Map<number, Origin>();
+  /** Directories that earlier batches have created below .kiseki/recovered, and not where this one expects them. */
+  readonly recoveredDirectories = new Set<number>();
   readonly timer: Timer;
   /** Chunks that must be uploaded before it. */
   readonly unsent: Pick<UnsentChunk, "upload" | "send" | "discard">[] = [];

@@ -4,6 +4,8 @@ export interface RebaseOutcome {
   readonly touched: readonly number[];
   /** Directories that the batch created, each with the existing directory that took its place. */
   readonly merged: readonly (readonly [number, number])[];
+  /** Directories that the batch created, and that are below .kiseki/recovered instead. The journal does not store them. */
+  readonly recoveredDirectories?: readonly number[];
   /** Inodes that the batch deleted, and that still exist. */
   readonly kept: readonly number[];
   /** Files whose content on the node is not the batch's. */

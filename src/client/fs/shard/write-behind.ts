@@ -428,12 +428,13 @@ export class WriteBehind {
     return true;
   }
 
-  /** False: a check has failed, or a chunk has got another id. */
+  /** False: a check has failed, a chunk has got another id, or one of its directories was recovered. */
   async #sendUnchanged(batch: Batch): Promise<boolean> {
     const askedAt = this.now;
     const change = batch.change.toChange();
     const asked = new Set([...(change.leases ?? []), ...(change.bumps ?? []).map(({ ino }) => ino)]);
     if (batch.unsent.length > 0 && !(await this.#persist(() => batch.sendChunks()))) return false;
+    if (!batch.recoveredDirectories.isDisjointFrom(asked)) return false;
     const delta = this.#sender.toDelta({ ...change, durable: batch.isDurable });
     this.#journal?.batch(batch.version, delta.id, batch.isDurable);
     batch.isInDoubt ??= this.#sender.watchSession?.() ?? null;
@@ -508,6 +509,8 @@ export class WriteBehind {
   #rebased(batch: Batch, outcome: RebaseOutcome): void {
     for (const chunk of batch.unsent) chunk.discard();
     for (const [from, to] of outcome.merged) this.#merged.set(from, to);
+    for (const later of [...this.#adopted, this.#open])
+      for (const number of outcome.recoveredDirectories ?? []) later?.recoveredDirectories.add(number);
     batch.dropped = outcome.dropped;
     this.#lost += outcome.recovered + outcome.discarded;
     this.#sending = null;
