@@ -171,6 +171,17 @@ const SCENARIOS: Record<string, Scenario> = {
   },
   "stored files are moved into a directory that is recovered": movesIntoRecovered(() => {}),
   "stored files are moved into a directory that is recovered with an earlier batch": movesIntoRecovered(() => a.startBatch()),
+  "a file loses its old name, after an earlier batch has failed to link it": {
+    before: { f: "old" },
+    ours: async () => {
+      await a.link(`${d}/f`, `${d}/g`);
+      a.startBatch();
+      await a.unlink(`${d}/f`);
+    },
+    theirs: () => b.put(`${d}/g`, "B"),
+    after: { f: "old", g: "B" },
+    discards: true,
+  },
   "the parent directory is removed": {
     before: { "p/": "" },
     ours: () => a.put(`${d}/p/f`, "A"),

@@ -176,6 +176,8 @@ export class NameMerge {
     // Other mounts may have used it since, and their users cannot enter the recovered directory.
     if (slots.some(([, { dir }]) => this.isRecovered(dir.number)) && removals.some(({ dir }) => !this.isRecovered(dir))) return false;
     const isDeleted = removals.length > 0 && stored.attributes.nlink + slots.length <= removals.length;
+    // The batch counts on another name, which an earlier batch may have failed to add.
+    if (isDeleted && !inode.isDeleted && (inode.attributes?.nlink ?? 0) > 0) return false;
     if (!isDirectory(stored.attributes)) return !isDeleted || !wasWrittenByOthers(inode, stored);
     if (isDeleted) return await this.#endsEmpty(stored);
     const [moved] = slots;
