@@ -360,3 +360,14 @@ test("a flush with an unknown outcome is reported to applications as a loss", as
   expect(await next.read(attr.ino)).toBe("text");
   await next.end();
 });
+
+test("a write that needs a range fails once the connection is abandoned, instead of spinning", async () => {
+  const kek = randomBytes(32);
+  const [one, other] = [await Process.start("t-closed", kek, false), await Process.start("t-closed", kek, false)];
+  const { ino } = (await other.fs.create(caller(0), ROOT, "file", 0o644, OpenFlag.O_RDWR)).attr;
+  await one.fs.lookup(ROOT, "file");
+  const writing = one.fs.write(caller(0), ino, await one.handle(ino), 0, Buffer.from("text"), false);
+  one.kill();
+  await expect(writing).rejects.toMatchObject({ code: "EIO" });
+  await other.end();
+});

@@ -95,7 +95,8 @@ export class RangeSession {
 
   /** Resolves when the present connection has its declaration, or needs none. @throws FsError */
   async declared(): Promise<void> {
-    while (this.#isOn && !this.#isDeclared) {
+    // A client that was closed reports no disconnect. Its ping fails, which ends the callers' retries.
+    while (this.#isOn && !(this.#isDeclared && this.#node.connected)) {
       this.#declaring ??= this.#declare().finally(() => {
         this.#declaring = null;
       });
