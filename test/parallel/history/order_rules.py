@@ -82,7 +82,7 @@ class History:
         return min([change.stop, *(cut.stop for cut in self.truncates if cut.returned > change.began and cut.began < call.returned)])
 
     def may_move(self, change: Call, call: Call) -> bool:
-        """Whether a size can include this append at another offset, because another mount's truncate overlaps both (SHARE-3)."""
+        """Whether a size can include this append at another offset, because another mount's truncate overlaps both (SHARE-13)."""
         if change.name != "append" or call.name not in ("fstat", "lseek"):
             return False
         began, returned = max(change.began, call.began), min(change.returned, call.returned)
