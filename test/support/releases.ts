@@ -1,8 +1,8 @@
-// @needs root, git, npm
+// @needs root, git, npm, openssl
 /** The real binaries of earlier releases, built from this repository's history with each commit's own dependencies. */
 import { existsSync, mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { runOk } from "./run.ts";
+import { run, runOk } from "./run.ts";
 
 const COMMITS = {
   /** Data format 1, protocol 1. */
@@ -32,12 +32,8 @@ const BUILD_TIMEOUT_MS = 600_000;
 /** Runs under the commit's lock. The binary appears by rename, so an interrupted build leaves nothing that looks complete. */
 const BUILD = `
   set -euo pipefail
-  repository=$1 commit=$2 binary=$3 form=$4
+  repository=$1 commit=$2 binary=$3 form=$4 bun=$5
   [ ! -e "$binary" ] || exit 0
-  if ! git -C "$repository" cat-file -e "$commit^{commit}"; then
-    echo "$repository lacks commit $commit: the upgrade tests need the whole history (git fetch --unshallow)" >&2
-    exit 1
-  fi
   source=$binary.source
   rm -rf -- "$source"
   mkdir -- "$source"
@@ -46,16 +42,58 @@ const BUILD = `
   options=() built=$source/dist/kiseki
   # Releases before 0.3.0 have only the JIT form, and no option for it.
   if [ "$form" = jit ] && grep -q -e --jit "$source/scripts/build.ts"; then options=(--jit) built+=-jit; fi
-  packages() { sed -n '/"node_modules/,$p' "$1/package-lock.json"; }
-  if cmp -s <(packages "$source") <(packages "$repository"); then
+  if [ -n "$bun" ]; then
     ln -s "$repository/node_modules" "$source/"
-    (cd "$source" && node_modules/.bin/bun scripts/build.ts "\${options[@]}")
+    (cd "$source" && "$bun" scripts/build.ts "\${options[@]}")
   else
     "$source/scripts/build" "\${options[@]}"
   fi
   sync -- "$built"
   mv -- "$built" "$binary"
 `;
+
+/** Runs under the lock of a version of Bun. */
+const FETCH_BUN = `
+  set -euo pipefail
+  package=$1 integrity=$2
+  [ ! -e bun ] || exit 0
+  archive=$(npm pack --silent "$package")
+  if [ "sha512-$(openssl dgst -sha512 -binary "$archive" | base64 -w0)" != "$integrity" ]; then
+    echo "$package does not have the checksum of the release's package-lock.json" >&2
+    exit 1
+  fi
+  tar -xf "$archive"
+  sync package/bin/bun
+  mv package/bin/bun bun
+  rm -r -- "$archive" package
+`;
+const BUN_PACKAGE = `@oven/bun-linux-${process.arch === "arm64" ? "aarch64" : process.arch}`;
+
+type LockedPackages = Record<string, { version: string; integrity: string }>;
+
+async function packagesOf(commit: string): Promise<LockedPackages> {
+  const { status, stdout } = await run("git", ["-C", REPOSITORY, "show", `${commit}:package-lock.json`]);
+  if (status !== 0)
+    throw new Error(`${REPOSITORY} lacks commit ${commit}: the upgrade tests need the whole history (git fetch --unshallow)`);
+  return JSON.parse(stdout).packages;
+}
+
+/** The commit's own Bun, if this clone has all its other packages in the same versions. That saves an `npm ci`. */
+async function bunForSharedPackages(commit: string): Promise<string | null> {
+  const wanted = await packagesOf(commit);
+  const installed: LockedPackages = (await Bun.file(join(REPOSITORY, "package-lock.json")).json()).packages;
+  const different = Object.keys(wanted).filter((path) => path !== "" && wanted[path]?.version !== installed[path]?.version);
+  if (different.length === 0) return join(REPOSITORY, "node_modules/.bin/bun");
+  if (!different.every((path) => /^node_modules\/(bun$|@oven\/)/.test(path))) return null;
+  const { version, integrity } = wanted[`node_modules/${BUN_PACKAGE}`] as LockedPackages[string];
+  const cwd = join(CACHE, `bun-${version}-${process.arch}`);
+  mkdirSync(cwd, { recursive: true });
+  await runOk("flock", [".", "bash", "-c", FETCH_BUN, "fetch-bun", `${BUN_PACKAGE}@${version}`, integrity], {
+    cwd,
+    timeoutMs: BUILD_TIMEOUT_MS,
+  });
+  return join(cwd, "bun");
+}
 
 /**
  * The path of a release's binary. The first call on a machine builds it; concurrent callers wait for that one build.
@@ -66,7 +104,8 @@ export async function releaseBinary(release: Release, form: "jit" | "aot" = "jit
   const binary = join(CACHE, `${commit}-${process.arch}${form === "jit" ? "-jit" : ""}`, "kiseki");
   if (existsSync(binary)) return binary;
   mkdirSync(dirname(binary), { recursive: true });
-  await runOk("flock", [`${binary}.lock`, "bash", "-c", BUILD, "build-release", REPOSITORY, commit, binary, form], {
+  const bun = (await bunForSharedPackages(commit)) ?? "";
+  await runOk("flock", [`${binary}.lock`, "bash", "-c", BUILD, "build-release", REPOSITORY, commit, binary, form, bun], {
     timeoutMs: BUILD_TIMEOUT_MS,
   });
   return binary;
