@@ -3,8 +3,8 @@ import { readFileSync } from "node:fs";
 
 /** Long enough to span the start of a node and a mount, so that a file that has just begun does not look idle. */
 const WINDOW_MS = 1_500;
-/** In cores. It is about half of what one more file uses. */
-const IDLE_CORES_MIN = 0.3;
+/** In cores. It is about a quarter of what one more file uses. */
+const IDLE_CORES_MIN = 0.15;
 /** The unit of /proc/stat (USER_HZ is 100 on every architecture that kiseki runs on). */
 const TICK_MS = 10;
 
