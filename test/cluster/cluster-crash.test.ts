@@ -42,7 +42,7 @@ const NO_KERNEL_CACHES = ["-o", "attr_timeout=0,entry_timeout=0"];
 /** The name of the tenant in RADOS, and of its writer. */
 const POOLED = "pooled";
 const WRITERS = ["writer-0", "writer-1", POOLED];
-const KILL_AFTER_MAX_MS = 1_000;
+const KILL_AFTER_MAX_MS = 600;
 /** How long the writers continue: enough for a failover, unless the machine is overloaded. */
 const GO_ON_MS = 3_000;
 /** The same, where the owner and etcd's leader stay. A call that waits for the victim lasts beyond this time. */
@@ -123,7 +123,7 @@ async function kill(
   }
   let url = "";
   await until(async () => {
-    const members = (await cluster.status())?.etcd.filter(({ alive }) => alive) ?? [];
+    const members = (await cluster.report())?.etcd.filter(({ alive }) => alive) ?? [];
     if (!members.some(({ leader }) => leader)) return false;
     url = members.find(({ leader }) => leader === (victim !== "etcd's follower"))?.endpoint ?? "";
     return url !== "";

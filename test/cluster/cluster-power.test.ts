@@ -37,7 +37,7 @@ test(
     });
     for (const url of cluster.etcd.urls) cluster.etcd.startMember(url);
     // A node that finds no etcd exits.
-    await until(async () => (await cluster.status()) !== null, "etcd to respond");
+    await until(async () => (await cluster.report()) !== null, "etcd to respond");
     await Promise.all([...cluster.nodes.values()].map((node) => node.restart()));
     expect((await working).error).toBeNull();
     const verified = await writer.call<{ wrong: string[]; counts: { fsync: number; close: number } }>("verify", [

@@ -3,8 +3,7 @@ import { afterEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readClusterFile } from "#node/cluster/cluster-file.ts";
-import { type ClusterReport, reportCluster } from "#node/cluster/status/report.ts";
+import type { ClusterReport } from "#node/cluster/status/report.ts";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
@@ -22,8 +21,8 @@ const [OLD, NEW] = [0, 1].map(() => randomBytes(INLINE_BYTES / 2).toString("hex"
 const BEFORE_SCRUB_MS = 8_000;
 
 /** Waits without running `kiseki cluster status` for each check. */
-function untilReported({ file }: TestCluster, holds: (report: ClusterReport) => boolean, what: string): Promise<void> {
-  return untilHousekeeping(() => reportCluster(readClusterFile(file)).then(holds, () => false), what);
+function untilReported(cluster: TestCluster, holds: (report: ClusterReport) => boolean, what: string): Promise<void> {
+  return untilHousekeeping(() => cluster.report().then((report) => report !== null && holds(report)), what);
 }
 
 const isHealthy = ({ problems }: ClusterReport): boolean => problems.length === 0;

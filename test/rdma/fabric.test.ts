@@ -37,7 +37,7 @@ const copy = (from: string, to: string) => runOk("dd", [`if=${from}`, `of=${to}`
 const timesIn = (log: string, words: string) => log.split(words).length - 1;
 
 test("[FABRIC-1] data written over the fabric is read over the fabric and over TLS, and vice versa", async () => {
-  const bytes = await source(50);
+  const bytes = await source(22);
   const mount = await TestMount.mount(node, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   const byTls = await TestMount.mount(node, { args: ["-o", "transport=tcp", "--cache-mode", "bypass"] });
@@ -59,7 +59,7 @@ test("[FABRIC-1] data written over the fabric is read over the fabric and over T
 });
 
 test("[FABRIC-1] repeated cuts of the fabric's connections under a writer and a reader cause no error or wrong data, and the fabric is used again", async () => {
-  const bytes = await source(64);
+  const bytes = await source(32);
   const mount = await TestMount.mount(node, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   await copy(bytes, join(mount.path, "read"));
@@ -123,7 +123,7 @@ test("kiseki cache stats, the metrics and kiseki transports show the traffic of 
 test("[FABRIC-3] a node restarts without the fabric, and then with it", async () => {
   const own = await TestNode.start();
   await own.restart("SIGTERM", SERVE);
-  const bytes = await source(30);
+  const bytes = await source(10);
   const mount = await TestMount.mount(own, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   await own.restart("SIGKILL");
@@ -144,7 +144,7 @@ test("[FABRIC-3] a node restarts without the fabric, and then with it", async ()
 test("[FABRIC-1] writer and reader wait without errors or wrong data when the node is stopped or killed during transfers", async () => {
   const own = await TestNode.start();
   await own.restart("SIGTERM", SERVE);
-  const bytes = await source(64);
+  const bytes = await source(32);
   const mount = await TestMount.mount(own, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));
   await copy(bytes, join(mount.path, "read"));

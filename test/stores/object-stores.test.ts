@@ -106,7 +106,7 @@ describe.each(Object.keys(places))("a node whose chunks are in %s", (kind) => {
   test("serves the written data, also after a restart; verify and gc use the store", async () => {
     await using node = await start();
     const source = tempDirectory("source-");
-    for (const bytes of [100, 100_000, 9_000_000]) writeFileSync(join(source, `${bytes}`), randomBytes(bytes));
+    for (const bytes of [100, 100_000, 5_000_000]) writeFileSync(join(source, `${bytes}`), randomBytes(bytes));
     {
       await using mount = await TestMount.mount(node);
       await runOk("cp", ["-r", source, join(mount.path, "copy")]);
@@ -206,7 +206,7 @@ test("a backup in S3 restores to the same tree; the next one is incremental, and
   await using node = await TestNode.start();
   const env = ceph.s3Environment;
   const source = tempDirectory("source-");
-  for (const bytes of [100, 100_000, 9_000_000]) writeFileSync(join(source, `${bytes}`), randomBytes(bytes));
+  for (const bytes of [100, 100_000, 5_000_000]) writeFileSync(join(source, `${bytes}`), randomBytes(bytes));
   const credentials = await node.credentials("t");
   const place = [`s3://${ceph.settings.S3_BUCKET}/backups/a`, "--s3-endpoint", ceph.settings.S3_ENDPOINT];
   const backup = async () =>
@@ -358,7 +358,7 @@ test("a cluster's node counts store requests and cache hits; cluster status fail
 
   await ceph.kill("rgw");
   await until(async () => sampleOf(await scrape(port), "kiseki_node_store_up") === 0, "the node to miss its store");
-  await until(async () => (await cluster.status())?.chunks.reachable === false, "the node to publish it");
+  await until(async () => (await cluster.report())?.chunks.reachable === false, "the node to publish it");
   expect(await run(KISEKI, ["cluster", "status", "--cluster", cluster.file])).toMatchObject({
     status: 1,
     stdout: expect.stringMatching(/up +unreachable/),

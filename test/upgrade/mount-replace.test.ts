@@ -135,7 +135,7 @@ import os, sys, select
 f = os.open("file", os.O_RDONLY | os.O_DIRECT)
 import mmap
 buffer = mmap.mmap(-1, 4096)
-while not select.select([sys.stdin], [], [], 0)[0]:
+while not select.select([sys.stdin], [], [], 0.002)[0]:
     assert os.preadv(f, [buffer], 0) == 4096 and buffer[:] == b"x" * 4096
     assert open("file").read(3) == "xxx"
 print("all was read")

@@ -2,6 +2,8 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
+import { readClusterFile } from "#node/cluster/cluster-file.ts";
+import { type ClusterReport, reportCluster } from "#node/cluster/status/report.ts";
 import { until } from "../deadline.ts";
 import { TestNode } from "../node/test-node.ts";
 import { KISEKI, tempDirectory } from "../resources.ts";
@@ -101,11 +103,16 @@ export class TestCluster {
     return stdout === "" ? null : (JSON.parse(stdout) as ClusterStatus);
   }
 
+  /** As status(), without starting a process. It is for polling. */
+  report(): Promise<ClusterReport | null> {
+    return reportCluster(readClusterFile(this.file)).catch(() => null);
+  }
+
   /** Waits until the tenant has an owner, and returns it. */
   async owner(tenant = "t"): Promise<string> {
     let owner: string | null = null;
     await until(async () => {
-      owner = (await this.status())?.tenants.find(({ name }) => name === tenant)?.owner ?? null;
+      owner = (await this.report())?.tenants.find(({ name }) => name === tenant)?.owner ?? null;
       return owner !== null;
     }, `an owner of ${tenant}`);
     return owner as unknown as string;
@@ -115,7 +122,7 @@ export class TestCluster {
   async untilHealthy(): Promise<void> {
     let problems: string[] | undefined;
     const isHealthy = async (): Promise<boolean> => {
-      problems = (await this.status())?.problems;
+      problems = (await this.report())?.problems;
       return problems?.length === 0;
     };
     await until(isHealthy, "the cluster to be healthy").catch((error: Error) => {
