@@ -17,8 +17,8 @@ const KILLS_PER_TREE = IS_LONG ? 12 : 2;
 const SCRIPT = join(import.meta.dir, "random_tree.py");
 /** A directory that replaces a file is filled under a partial name too. */
 const PARTIAL = /\/\.kiseki-sync\.[0-9a-f.]+(\/|$)/;
-/** S_IFLNK, in octal. */
-const SYMLINK_TYPE = "120000";
+/** S_IFREG or S_IFDIR, in octal. */
+const FILE_OR_DIRECTORY = /^(100000|40000) /;
 /** Filesystems round extents differently. Any hole of the trees is larger. */
 const ROUNDING_BYTES = 512 * 1024;
 
@@ -129,11 +129,11 @@ async function syncAndCompare(chance: Chance, source: Side, destination: Side, k
 
   const [original, copy] = [await describe(source.path), await describe(destination.path)];
   const isSynced = (path: string): boolean => path in original && !(excludes && /\.skip(\/|$)/.test(path));
-  // rsync keeps a hard link between two equal symbolic links that the source has apart, and so gives both one time.
-  // The source therefore decides on hard links, and on the attributes of symbolic links.
+  // rsync keeps a hard link between two equal symbolic links or special files that the source has apart, so they share their attributes.
+  // The source therefore decides on hard links, and on the attributes of those types.
   const byRsync = Object.entries(await describe(expected)).map(([path, entry]) => {
-    const { attributes } = isSynced(path) && entry.content.startsWith(SYMLINK_TYPE) ? original[path] : entry;
-    return [path, { ...entry, attributes, inode: original[path]?.inode }];
+    const { attributes, xattrs } = isSynced(path) && !FILE_OR_DIRECTORY.test(entry.content) ? original[path] : entry;
+    return [path, { ...entry, attributes, xattrs, inode: original[path]?.inode }];
   });
   expect(comparable(copy, isSynced), context).toEqual(comparable(Object.fromEntries(byRsync), isSynced));
   for (const path of Object.keys(copy).filter(isSynced))
