@@ -90,7 +90,7 @@ test(
     expect(await cluster.owner()).not.toBe(owner);
     const node = cluster.node(owner);
     await node.stop();
-    await until(async () => (await cluster.report())?.nodes.find(({ name }) => name === owner)?.alive === false, "its lease to end");
+    await until(async () => (await cluster.status())?.nodes.find(({ name }) => name === owner)?.alive === false, "its lease to end");
     await cluster.command("remove", owner);
     await cluster.untilHealthy();
     // The directory is incomplete, so these commands would treat other nodes' chunks as unreferenced.

@@ -143,7 +143,7 @@ test("nodes detect a missing shared directory; metrics and dashboard respond wit
   const chunks = join(dirname(cluster.file), "chunks");
   renameSync(chunks, `${chunks}-gone`);
   await untilSample(owner, "kiseki_node_store_up", (up) => up === 0);
-  await until(async () => (await cluster.report())?.chunks.reachable === false, "a node to publish it");
+  await until(async () => (await cluster.status())?.chunks.reachable === false, "a node to publish it");
 
   for (const url of cluster.etcd.urls) await cluster.etcd.kill(url);
   await untilSample(owner, "kiseki_cluster_lease_losses_total", (losses) => losses > 0);

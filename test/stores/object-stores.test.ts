@@ -358,7 +358,7 @@ test("a cluster's node counts store requests and cache hits; cluster status fail
 
   await ceph.kill("rgw");
   await until(async () => sampleOf(await scrape(port), "kiseki_node_store_up") === 0, "the node to miss its store");
-  await until(async () => (await cluster.report())?.chunks.reachable === false, "the node to publish it");
+  await until(async () => (await cluster.status())?.chunks.reachable === false, "the node to publish it");
   expect(await run(KISEKI, ["cluster", "status", "--cluster", cluster.file])).toMatchObject({
     status: 1,
     stdout: expect.stringMatching(/up +unreachable/),
