@@ -35,6 +35,13 @@ const store = here("store", PLAIN, 0, 20, 3);
 const foreignAppend = [there("write", APPENDER, "sync", 0, 2_000, 2), there("fsync", APPENDER)];
 const foreignTruncate = there("truncate", PLAIN, 0);
 const reopen = (flags: number) => here("open", DIRECT, "f", flags);
+/** The first page is cached afterwards, and only the replies to writes have given the kernel its size. */
+const rewrite = [
+  here("truncate", PLAIN, 0),
+  here("write", PLAIN, "sync", 0, 1, 1),
+  here("sendfile", PLAIN, 0, 20),
+  here("write", PLAIN, "sync", 0, 40_000, 1),
+];
 /** Each makes the kernel take a larger size. */
 const GROWING_CALLS = [
   here("chmod", PLAIN, 0o600),
@@ -61,6 +68,14 @@ test.each([
   ["[SHARE-3] a refused write does not cut off another mount's append", REFUSED_WRITES.map((write) => [...foreignAppend, write])],
   ["[SHARE-3] a refused write does not undo another mount's truncate", REFUSED_WRITES.map((write) => [foreignTruncate, write])],
   ["[DIFF-1] a refused write does not undo a store into its page", [[store, REFUSED_WRITES[0], here("read", PLAIN, "sync", 0, 200)]]],
+  [
+    "[DIFF-1] a refused write does not undo a store of zeros",
+    [rewrite, [...foreignAppend, ...rewrite], [...rewrite, ...foreignAppend]].map((start) => [
+      ...start,
+      here("store", PLAIN, 0, 20, 0),
+      here("write_over_quota", DIRECT, "sync", 0),
+    ]),
+  ],
   ["[SHARE-3] a dirty last page keeps another mount's append", GROWING_CALLS.map((call) => [...foreignAppend, store, call])],
   [
     "[SHARE-3] a last page that was written back keeps another mount's append",

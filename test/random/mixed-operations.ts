@@ -28,6 +28,8 @@ const size = fc.oneof({ weight: 9, arbitrary: offset }, { weight: 1, arbitrary: 
 const length = fc.constantFrom(1, 20, 20, 200, 200, 4_096, 5_000);
 const readLength = fc.constantFrom(20, 200, 4_096, 16_384, 80_000);
 const byteSeed = fc.integer({ min: 0, max: 9 });
+/** A store with seed 0 writes zeros, which the mount must tell apart from those that the kernel puts into a page. */
+const storeSeed = fc.oneof(fc.constant(0), byteSeed);
 
 const WEIGHTED: [number, fc.Arbitrary<Operation>][] = [
   [3, operation("open", slot, fc.constantFrom("f", "f", "f", "g"), flags)],
@@ -35,7 +37,7 @@ const WEIGHTED: [number, fc.Arbitrary<Operation>][] = [
   [1, operation("write", slot, engine, offset, fc.constant(40_000), byteSeed)],
   [2, operation("write_over_quota", slot, engine, offset)],
   [8, operation("read", slot, engine, offset, readLength)],
-  [12, operation("store", slot, offset, length, byteSeed)],
+  [12, operation("store", slot, offset, length, storeSeed)],
   [3, operation("load", slot, offset, readLength)],
   [1, operation("unmap", slot)],
   [2, operation("sendfile", slot, offset, readLength)],

@@ -122,7 +122,6 @@ export class KernelFile implements KernelView {
     return this.#bounds;
   }
 
-  /** Whether the kernel may have missed a change of the file. */
   get hasChangedElsewhere(): boolean {
     return this.#hasChangedElsewhere;
   }

@@ -10,6 +10,8 @@ export interface KernelView {
   readonly bounds: SizeBounds | null;
   /** The mode and owner that the kernel was last given for its checks of permissions. They are tracked together with the size. */
   access: Pick<Attr, "mode" | "uid" | "gid"> | null;
+  /** The kernel may have missed a change of the file. */
+  readonly hasChangedElsewhere: boolean;
   /** A READ may have filled or locked pages of the file. */
   wasRead: boolean;
   /** A descriptor that writes through the page cache may be open. */

@@ -180,12 +180,23 @@ export class FileSize {
   async beforeResizeReply(isTruncate: boolean): Promise<Offset> {
     const view = this.#view;
     if (!this.#mayBeTooSmall) return view.shown.size;
+    if (isTruncate) await this.#noteZeroedByTruncate();
     const raising = Promise.resolve(this.#resizer.lastCut).then(() => this.#resizer.raise(true));
     if (!isTruncate) return minOffset(await raising, view.shown.size);
-    // A truncate suspends writeback, so a dirty page cannot be dropped before the reply. The kernel zeroes it, and drops it by itself.
-    const { cachedBeyondEnd, atLeast } = view.trackSize();
-    if (cachedBeyondEnd !== null) view.noteZeroedByKernel({ start: maxOffset(cachedBeyondEnd.start, atLeast), end: cachedBeyondEnd.end });
     return minOffset(await withTimeout(raising, SELF_BLOCKED_MS, () => view.shown.size), view.shown.size);
+  }
+
+  /**
+   * A truncate suspends writeback, so a dirty page cannot be dropped before the reply. The kernel then zeroes other mounts' bytes in it, from
+   * its own size on. A lower bound of that size is not enough, because the zeros below the size are a mapping's stores.
+   */
+  async #noteZeroedByTruncate(): Promise<void> {
+    const view = this.#view;
+    const bounds = view.trackSize();
+    const cached = bounds.cachedBeyondEnd;
+    if (cached === null || !view.hasChangedElsewhere || !view.mayHaveDirtyPages) return;
+    const start = (await this.#resizer.observe()) ?? maxOffset(cached.start, bounds.atLeast);
+    view.noteZeroedByKernel({ start, end: maxOffset(cached.end, bounds.cachedBeyondEnd?.end ?? 0) });
   }
 
   /** Wraps the result of a truncate, up to its reply. */

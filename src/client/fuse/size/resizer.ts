@@ -127,7 +127,7 @@ export class Resizer {
   async #sizeAfterReplies(): Promise<Offset | null> {
     const bounds = this.#view.trackSize();
     for (const endMs = performance.now() + STALLED_MS; ; ) {
-      const size = await this.#observe();
+      const size = await this.observe();
       const expected = this.overshoot !== null && performance.now() < this.overshoot.expectedUntilMs ? this.overshoot.end : 0;
       const isPending = size !== null && (size > bounds.atMostAfterForced || size < expected);
       if (isPending && performance.now() < endMs) continue;
@@ -140,7 +140,7 @@ export class Resizer {
   async #cutFrom(kernelSize: Offset): Promise<Offset | null> {
     const { vfs, notifier } = this.#tools;
     // This caches two aliases, so that the two calls of an offer need no lock of the directory.
-    await Promise.all([this.#observe(), this.#observe()]);
+    await Promise.all([this.observe(), this.observe()]);
     await vfs.leaseEnd?.(this.#ino);
     const { size } = this.#view.shown;
     const cut = async (): Promise<Offset | null> => {
@@ -185,7 +185,7 @@ export class Resizer {
   /** Makes the kernel take this mode and owner, without a change of its size. */
   refreshAttributes(attr: Attr): Promise<unknown> {
     return this.#steps.run(async () => {
-      const size = await this.#observe();
+      const size = await this.observe();
       const { atMost } = this.#view.trackSize();
       // A write that has had its reply since would be cut off.
       const lookup = (): Attr | Promise<Attr> =>
@@ -194,7 +194,8 @@ export class Resizer {
     });
   }
 
-  #observe(): Promise<Offset | null> {
+  /** The kernel's present size. null: the probe has failed. */
+  observe(): Promise<Offset | null> {
     return withTimeout(this.#tools.probe.size(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS, () => null);
   }
 
