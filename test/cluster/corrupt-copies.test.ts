@@ -134,12 +134,15 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
     await cluster.node(name).stop();
     await cluster.command("remove", name);
   }
-  await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
+  const hasLogged = await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
   await cluster.add("d");
+  await until(() => cluster.node("d").log().includes(REPLACED));
+  expect(await cluster.etcd.keys()).toContain("/corrupt/d/t/default");
   const problems = ["a", "d"].map((name) => `node ${name}: metadata is corrupt: see the node's log, and run kiseki fsck on t/default`);
   await untilReported(cluster, (report) => Bun.deepEquals(report.problems.toSorted(), problems), "both nodes to report it");
   await until(async () => Bun.deepEquals((await cluster.status())?.problems.toSorted(), problems), "the command to show it");
   const mount = await TestMount.mount(cluster);
+  expect(hasLogged("it hands the tenant to an intact replica")).toBe(false);
   await sh(mount, "rm d/f");
   await mount.unmount();
   await untilReported(cluster, isHealthy, "the cluster to be healthy");

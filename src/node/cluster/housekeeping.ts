@@ -78,7 +78,8 @@ export class Housekeeping {
     presence.publishServers();
     // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
     if (presence.isJoined) void copies.fetch();
-    const reports = presence.isJoined ? [...logs.reports(), ...copies.reports(), ...corrupt.reports(), ...presence.fabricReports()] : [];
+    // Corruption comes first, so that no batch lists a corrupt copy as intact.
+    const reports = presence.isJoined ? [...corrupt.reports(), ...logs.reports(), ...copies.reports(), ...presence.fabricReports()] : [];
     for (const batch of batchesOf(reports, REPORTS_AT_ONCE)) await writer.write(batch);
     logs.truncate((owned) => retention.plan(owned, monitor.etcdQuotaBytes));
     await etcd.findLeader();

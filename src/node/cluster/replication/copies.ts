@@ -207,9 +207,11 @@ export class Copies {
     if (corruption === null) findings.removeShard(tenant, namespace);
     else findings.addShard(tenant, namespace, corruption);
     logs.replaced(tenant, namespace, seq);
-    const repaired = corruption === null ? [{ remove: Key.corrupt(node, tenant, namespace) }] : [];
+    const corruptKey = Key.corrupt(node, tenant, namespace);
+    // A corrupt owner would hand its tenant to a copy that is listed without its condition.
+    const condition = corruption === null ? { remove: corruptKey } : { put: corruptKey, value: "" };
     // At once, or a restart would replace the copy again. Housekeeping repeats it after a failure.
-    await write([{ put: Key.has(node, tenant, namespace), value: formatHas(seq, mark ?? "") }, ...repaired]).catch(() => undefined);
+    await write([condition, { put: Key.has(node, tenant, namespace), value: formatHas(seq, mark ?? "") }]).catch(() => undefined);
     logger.info({ tenant, namespace, seq, from: source }, "this node has a new copy of the namespace");
   }
 
