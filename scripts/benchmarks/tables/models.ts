@@ -13,7 +13,7 @@ import { rcloneOnS3 } from "../subjects/rclone.ts";
 
 /** One for each GPU of a machine. */
 const RANKS = 8;
-const RELEASE = { name: "0.5.0", commit: "570f43d" } as const;
+const RELEASE = { name: "0.6.0", commit: "0790f0e" } as const;
 
 interface Job {
   readonly name: string;
