@@ -74,5 +74,6 @@ export const CEPH_FUSE = fuseSubject("ceph-fuse", async () => {
   const { CEPH_CONF: conf } = (await TestCeph.start(["mon", "osd", "mds"])).settings;
   const quiet = `[global]\n${CEPH_SUBSYSTEMS.map((name) => `debug_${name} = 0/0\n`).join("")}`;
   await runOk("ceph", ["-c", conf, "config", "assimilate-conf", "-i", "-"], { stdin: quiet });
-  return ["ceph-fuse", "-f", "-c", conf];
+  // By default a directory's size is that of its tree. Ceph updates it late, and tar fails if it changes during a run.
+  return ["ceph-fuse", "-f", "-c", conf, "--client_dirsize_rbytes=false"];
 });
