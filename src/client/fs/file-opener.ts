@@ -87,25 +87,26 @@ export class FileOpener {
 
   /** Creates the handle, without any check. */
   register(volume: Volume, inode: Inode, flags: number): MaybePromise<OpenedFile> {
-    const { hidesHoles } = inode;
+    const { openers, pages } = inode.inKernel;
+    const { hidesHoles } = pages;
     const handle = this.#handles.register(volume.openHandle(inode, flags));
     // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
-    const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
-    const keepCache = inode.inKernel.arePagesCurrent && !lacksBases && !inode.isShared;
-    inode.inKernel.markPagesCurrent();
+    const lacksBases = inode.isMappable && !inode.content.isRegionKnown(0);
+    const keepCache = pages.areCurrent && !lacksBases && !inode.isShared;
+    pages.markCurrent();
     const access = flags & OpenFlag.O_ACCMODE;
     const backing = access === OpenFlag.O_RDONLY ? volume.imageOf(inode) : null;
     // Closing any descriptor releases the process's POSIX locks on the file, and only FLUSH names the lock owner.
     const noFlush = access === OpenFlag.O_RDONLY && !volume.usesLocks(inode);
-    const hasReaders = access === OpenFlag.O_WRONLY && inode.content.hasReaders;
+    const hasReaders = access === OpenFlag.O_WRONLY && openers.hasReaders;
     const opened = { handle, keepCache, noFlush, backing, hasReaders, isShared: inode.isShared };
     const securing = volume.namespace.holds?.secure(volume.namespace, inode) ?? null;
-    const invalidating = inode.hidesHoles === hidesHoles ? undefined : volume.namespace.kernel?.invalidateAttributes(inode.ino);
+    const invalidating = pages.hidesHoles === hidesHoles ? undefined : volume.namespace.kernel?.invalidateAttributes(inode.ino);
     if (securing === null && invalidating === undefined) return opened;
     return Promise.all([securing, invalidating]).then(
       () => opened,
       (error) => {
-        inode.inKernel.markPagesUnknown();
+        pages.markUnknown();
         this.release(handle);
         throw error;
       },

@@ -129,7 +129,7 @@ function describeOpenFiles(volumes: readonly Volume[], handles: OpenHandles): Ha
       const isRemoved = isRemovedButKnown(inode);
       if (inode.openCount === 0 && !(isRemoved && removed++ < REMOVED_MAX)) continue;
       const { ino, isWriteLost, isOrphan } = inode;
-      const kernelGeneration = inode.inKernel.generation;
+      const kernelGeneration = inode.inKernel.pages.generation;
       const record = isRemoved ? recordOf(inode) : null;
       inodes.push({ ino, kernelGeneration, isWriteLost, isOrphan, reserved: inode.reserved?.ranges ?? [], record });
     }
@@ -170,8 +170,8 @@ async function reopenHandles(handed: HandedFiles, handles: OpenHandles, volumes:
 function reopen(volume: Volume, inode: Inode | FsError, { ino, kind, isWritable, isDirect }: NotedHandle): OpenHandle {
   if (inode instanceof FsError) return { kind: "lost", ino, error: inode };
   if (kind === "folder") return volume.openDirectory(inode);
-  inode.inKernel.wasRead = true;
-  inode.inKernel.hasCachedWriters ||= isWritable;
+  inode.inKernel.pages.noteRead();
+  if (isWritable) inode.inKernel.openers.noteCachedWriter();
   // The access mode is not kept, so any writable descriptor may have a mapping.
   return volume.openHandle(inode, (isWritable ? OpenFlag.O_RDWR : OpenFlag.O_RDONLY) | (isDirect ? OpenFlag.O_DIRECT : 0));
 }
@@ -187,9 +187,9 @@ async function find({ namespace }: Volume, { ino, kernelGeneration, isOrphan, re
   try {
     const inode = await namespace.fetch(number);
     inode.restoreLifeCycle(isOrphan ?? inode.stored.nlink === 0);
-    inode.inKernel.markPagesCurrent(kernelGeneration);
+    inode.inKernel.pages.markCurrent(kernelGeneration);
     // The previous process may not have told the kernel of another mount's truncate yet.
-    if (inode.isRegular) inode.inKernel.markSizeUnknown(inode.inKernel.arePagesCurrent ? inode.size : FILE_MAX_BYTES);
+    if (inode.isRegular) inode.inKernel.attributes.markSizeUnknown(inode.inKernel.pages.areCurrent ? inode.size : FILE_MAX_BYTES);
     return inode;
   } catch (error) {
     if (error instanceof CorruptionError || (error instanceof FsError && error.code === "ESTALE")) return error;

@@ -10,6 +10,7 @@ import { LockedFiles } from "./file/locked-files.ts";
 import { type OpenFile, requireKept, requireLocksKept } from "./file/open-file.ts";
 import { Inode } from "./inodes/inode.ts";
 import type { NamespaceCache } from "./inodes/namespace.ts";
+import type { HandleKind } from "./inodes/openers.ts";
 import type { MountLocks } from "./locks/mount-locks.ts";
 import { DirectoryReader } from "./names/directory-reader.ts";
 import type { Tree } from "./names/tree.ts";
@@ -160,7 +161,7 @@ export class Volume {
     inode.setCommittedSeq(inode.committedSeq);
     const isWritable = (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY;
     const isMappable = isWritable && (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_WRONLY;
-    this.#countHandle({ inode, isWritable, isMappable }, 1);
+    inode.inKernel.addHandle(this.#kindOf({ isWritable, isMappable }));
     if (isWritable) this.#reader.smallFiles.adoptCached(this.namespace, inode);
     else this.#prefetcher.onOpen(inode);
     const isDirect = (flags & OpenFlag.O_DIRECT) !== 0;
@@ -178,19 +179,19 @@ export class Volume {
     };
   }
 
-  #countHandle({ inode, isWritable, isMappable }: Pick<FileHandle, "inode" | "isWritable" | "isMappable">, change: 1 | -1): void {
-    if (!isWritable) inode.content.readerCount += change;
-    else if (!this.#mergesPages) inode.inKernel.bufferingWriters += change;
-    else if (isMappable) inode.content.countMappable(change);
+  #kindOf({ isWritable, isMappable }: Pick<FileHandle, "isWritable" | "isMappable">): HandleKind {
+    if (!isWritable) return "reader";
+    if (!this.#mergesPages) return "buffering";
+    return isMappable ? "mappable" : "writer";
   }
 
-  #uncountHandle(handle: FileHandle): void {
+  #removeHandle(handle: FileHandle): void {
     const { inode } = handle;
-    const { hidesHoles } = inode;
-    this.#countHandle(handle, -1);
-    if (inode.content.readerCount === inode.openCount - 1) inode.inKernel.hasCachedWriters = false;
+    const { pages, attributes } = inode.inKernel;
+    const { hidesHoles } = pages;
+    inode.inKernel.removeHandle(this.#kindOf(handle));
     // close() has returned by now. If this overtook the GETATTR of an execve(), the kernel would ignore the reply and keep the old mode.
-    if (inode.hidesHoles !== hidesHoles && !inode.inKernel.hasLostSetId) void this.namespace.kernel?.invalidateAttributes(inode.ino);
+    if (pages.hidesHoles !== hidesHoles && !attributes.hasLostSetId) void this.namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */
@@ -272,7 +273,7 @@ export class Volume {
     const isLate = handle.kind === "file" && handle.isWritable && inode.needsFlush && !inode.isOrphan;
     // The writer logs and retries failures itself.
     if (isLate) this.#writer.flush(this.namespace, inode, false).catch(() => undefined);
-    if (handle.kind === "file") this.#uncountHandle(handle);
+    if (handle.kind === "file") this.#removeHandle(handle);
     this.unpin(inode);
   }
 

@@ -39,10 +39,10 @@ export class FileReads {
     // Even a write-only handle can lock pages, by fadvise(2), until this thread has replied to their READ.
     if (inode.openCount > 1) return null;
     if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes) return null;
-    if (inode.inKernel.hasChangedElsewhere || (inode.inKernel.bounds?.atMost ?? 0) > inode.size) return null;
+    if (inode.inKernel.attributes.hasChangedElsewhere || (inode.inKernel.attributes.bounds?.atMost ?? 0) > inode.size) return null;
     if (inode.isLocked || inode.needsFlush || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
       return null;
-    inode.inKernel.wasRead = true;
+    inode.inKernel.pages.noteRead();
     return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
   }
 
@@ -53,13 +53,13 @@ export class FileReads {
       if (!(leasing instanceof Promise)) break;
       await leasing;
     }
-    inode.inKernel.noteGlimpse(0);
+    inode.inKernel.attributes.noteGlimpse(0);
   }
 
   read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
     const { inode, isDirect } = handle;
     const result = this.#readInOrder(handle, caller, offset, size);
-    if (!inode.content.isMappable && !inode.content.isDirty) return result;
+    if (!inode.isMappable && !inode.content.isDirty) return result;
     const merged = after(result, (read) =>
       inode.content.mayNeedMerge(offset, size) ? this.#readMerged(read, handle, caller, offset, size) : read,
     );

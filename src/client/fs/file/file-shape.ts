@@ -70,9 +70,9 @@ export async function truncate(
   let isUncontended = false;
   let followsKernel = false;
   const finish: Finish = async (attributes) => {
-    if (inode.inKernel.hasChangedElsewhere && size !== inode.size && (await change.isRollback?.()) === true)
+    if (inode.inKernel.attributes.hasChangedElsewhere && size !== inode.size && (await change.isRollback?.()) === true)
       throw new FsError("EIO", `inode ${inode.ino}: not truncated after a failed write, because another mount has changed it`);
-    followsKernel = size === 0 || inode.inKernel.arePagesCurrent;
+    followsKernel = size === 0 || inode.inKernel.pages.areCurrent;
     const time = now();
     const merged = applyPending(attributes, { ...pending, mtime: time, ctime: time });
     const done = applyPending(merged, { ...pendingOf(inode, change, caller), mtime: time });
@@ -102,7 +102,7 @@ export async function truncate(
   content.noteZeroed(size, FILE_MAX_BYTES);
   writer.space.unreserve(inode, size, FILE_MAX_BYTES);
   // The kernel truncates its own pages, and the remaining ones stay as valid as they were.
-  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
+  if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
   inode.resetPending(content.active.isEmpty ? null : { size: content.active.end });
   if (inode.pending === null) writer.untrack(inode);
   placeAppended(namespace, inode);
@@ -247,11 +247,11 @@ async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inod
   let followsKernel = false;
   await changeInode(namespace, inode, () => {
     const attributes = modifiedBy(caller, inode);
-    followsKernel = inode.inKernel.arePagesCurrent;
+    followsKernel = inode.inKernel.pages.areCurrent;
     if (size > attributes.size) [attributes.size, attributes.generation] = [size, nextGeneration(attributes.generation)];
     return { attributes, request: caller.request ?? 0 };
   });
-  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
+  if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
 }
 
 /**
@@ -309,7 +309,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
   let next: Offset | null = null;
   let followsKernel = false;
   await changeInode(namespace, inode, async () => {
-    followsKernel = inode.inKernel.arePagesCurrent;
+    followsKernel = inode.inKernel.pages.areCurrent;
     changed.clear();
     next = null;
     let { allocated } = inode.stored;
@@ -337,7 +337,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
     return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes, applied };
   });
   // The kernel drops the pages of the range itself.
-  if (followsKernel && !inode.isStale) inode.inKernel.markPagesCurrent();
+  if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
   return next;
 }
 
@@ -346,7 +346,7 @@ export async function seek(namespace: NamespaceCache, inode: Inode, offset: Offs
   const { size } = inode;
   if (offset >= size) throw new FsError("ENXIO");
   if (whence !== Whence.SEEK_DATA && whence !== Whence.SEEK_HOLE) throw new FsError("EINVAL");
-  if (inode.hidesHoles) return whence === Whence.SEEK_DATA ? offset : size;
+  if (inode.inKernel.pages.hidesHoles) return whence === Whence.SEEK_DATA ? offset : size;
   let position = offset;
   for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
     const regionStart = offsetInRegion(region, 0);

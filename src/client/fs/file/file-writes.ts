@@ -112,7 +112,7 @@ export class FileWrites {
     await this.#dropCapabilities(inode);
     await this.#namespace.order.collect(inode, rangeAt(change.size ?? 0));
     await this.#cutting(inode, () => truncate(this.#namespace, this.#writer, inode, caller, change));
-    inode.inKernel.noteTruncate();
+    inode.inKernel.attributes.noteTruncate();
     await this.#invalidateIfModeChanged(inode, mode);
   }
 
@@ -132,7 +132,7 @@ export class FileWrites {
    */
   async #invalidateIfModeChanged(inode: Inode, before: number): Promise<void> {
     if (inode.mode === before) return;
-    inode.inKernel.hasLostSetId = true;
+    inode.inKernel.attributes.noteLostSetId();
     // After a failure the write stays buffered, and fsync reports that.
     if (inode.pending?.mode !== undefined && !this.#namespace.order.mayBufferAttributes(inode))
       await this.flush(inode).catch(() => undefined);
@@ -145,7 +145,7 @@ export class FileWrites {
       return this.truncate(inode, caller, change).then(() => inode);
     }
     // A later writeback of a mapping's earlier changes would replace the time. An invalidation makes the kernel write them back now.
-    if (typeof change.mtime === "object" && inode.isRegular && inode.content.isMappable)
+    if (typeof change.mtime === "object" && inode.isRegular && inode.isMappable)
       return after(this.#namespace.kernel?.invalidateInode(inode.ino), () => this.#setattr(inode, caller, change));
     return this.#setattr(inode, caller, change);
   }
@@ -220,7 +220,7 @@ export class FileWrites {
   async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
     if (inode.isGone) throw new FsError("ESTALE");
     // With writeback_cache, the kernel's dirty pages can also lie beyond the end that this mount knows.
-    if (inode.inKernel.bufferingWriters > 0) await this.#namespace.kernel?.invalidateInode(inode.ino);
+    if (inode.inKernel.openers.hasBufferingWriters) await this.#namespace.kernel?.invalidateInode(inode.ino);
     await this.#namespace.unlessOutage(async () => await this.#namespace.order.collect(inode, rangeAt(offset)));
     await this.#writer.flush(this.#namespace, inode, false);
     return await seek(this.#namespace, inode, offset, whence);

@@ -34,7 +34,7 @@ export class LockedFiles implements LockedContent {
     const inode = this.#namespace.peek(number);
     if (inode === undefined || inode.isUnchangedOrphan) return;
     const isCurrent = this.#namespace.isCurrent(inode);
-    if (isCurrent && inode.inKernel.arePagesCurrent) return;
+    if (isCurrent && inode.inKernel.pages.areCurrent) return;
     try {
       if (!isCurrent) await this.#namespace.fetch(number);
     } catch (error) {
@@ -43,7 +43,7 @@ export class LockedFiles implements LockedContent {
     }
     const { generation } = inode.stored;
     await this.#namespace.kernel?.invalidateInode(inode.ino);
-    inode.inKernel.markPagesCurrent(generation);
+    inode.inKernel.pages.markCurrent(generation);
   }
 
   async giveUp(number: number): Promise<boolean> {

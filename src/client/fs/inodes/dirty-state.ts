@@ -1,6 +1,6 @@
 /**
- * The part of an Inode that only this mount has, and that keeps it from being evicted: its open handles, its uncommitted attributes, its
- * reserved ranges and its lock. The dirty bytes are in file-content.ts.
+ * The part of an Inode that only this mount has, and that keeps it from being evicted: its uncommitted attributes, its reserved ranges
+ * and its lock. The dirty bytes are in file-content.ts, and the open handles in openers.ts.
  */
 import type { Timestamp } from "../posix/clock.ts";
 import { maxOffset } from "../posix/offsets.ts";
@@ -11,26 +11,10 @@ import type { ReservedRanges } from "./reserved-ranges.ts";
 export class DirtyState {
   /** The ranges that fallocate(2) has reserved. ../space/reservations.ts pays for them, and changes them. */
   reserved: ReservedRanges | null = null;
-  #openCount = 0;
   #pending: PendingAttributes | null = null;
   /** Resolves when the last queued change of the inode's record has finished. */
   #lock: Promise<unknown> | null = null;
   #lockDepth = 0;
-
-  // ---- open handles ----
-
-  /** Handles, and pins that count as one. */
-  get openCount(): number {
-    return this.#openCount;
-  }
-
-  opened(): void {
-    this.#openCount++;
-  }
-
-  closed(): void {
-    this.#openCount--;
-  }
 
   // ---- pending attributes ----
 

@@ -5,21 +5,18 @@
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { addOffset, distance, maxOffset, offsetInRegion, REGION_BYTES, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
-import type { ByteSpan } from "../posix/size-bounds.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { inlineBytes, type StoredMap } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import type { StoredRegion } from "../shard/loaded.ts";
-import { type Base, type BaseMap, StalePages, setBase } from "./page-bases.ts";
+import type { KernelPages } from "./kernel-pages.ts";
+import { type Base, type BaseMap, setBase } from "./page-bases.ts";
 import { Segment, type Source } from "./segment.ts";
 
 /** A run of at least this size is cut at the file's next 4 MiB boundary, so that later chunks are aligned. */
 const ALIGN_AFTER_BYTES = CHUNK_MAX_BYTES / 4;
 /** A file that is written sequentially beyond this size is rarely read back soon, and would evict the data that is: a checkpoint. */
 export const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
-
-/** The largest page of any supported kernel. */
-const LARGEST_PAGE_BYTES = 64 * 1024;
 
 /** A range in which a flush has merged another mount's bytes. The kernel still has `cached` there. */
 export interface MergedRange {
@@ -147,7 +144,14 @@ function weightOf(map: StoredMap): number {
   return MAP_BYTES + extents.length * EXTENT_BYTES + sourceCount * SOURCE_BYTES + inlineBytes(map);
 }
 
+/** Implemented by Inode. */
+interface ContentOwner {
+  readonly isMappable: boolean;
+  readonly knownInKernel: { readonly pages: KernelPages } | null;
+}
+
 export class FileContent {
+  readonly #inode: ContentOwner | null;
   readonly #memory: ContentMemory;
   /** Every stored region is cached, because this mount created or emptied the file. */
   allRegionsKnown = false;
@@ -160,20 +164,20 @@ export class FileContent {
   changes = 0;
   /** performance.now() when the oldest byte of the active layer was written. */
   dirtySinceMs = 0;
-  /** Open read-only handles. */
-  readerCount = 0;
   /** A reader on this mount has needed an append to be committed. */
   areAppendsRead = false;
   /** performance.now() of the last append, if it may have been only the first part of a write(2). */
   appendMayContinueAtMs: number | null = null;
   #isHidden = false;
-  #mappableCount = 0;
-  /** Stored extents were forgotten while mapped pages may have been based on them. */
-  #hasDroppedBase = false;
-  #stalePages: StalePages | null = null;
 
-  constructor(memory: ContentMemory) {
+  constructor(memory: ContentMemory, inode: ContentOwner | null = null) {
     this.#memory = memory;
+    this.#inode = inode;
+  }
+
+  /** The kernel's pages of the file, or undefined if it was never open. */
+  get #pages(): KernelPages | undefined {
+    return this.#inode?.knownInKernel?.pages;
   }
 
   get isDirty(): boolean {
@@ -266,8 +270,8 @@ export class FileContent {
 
   /** Another mount changed the content. */
   forgetStored(): void {
-    this.#hasDroppedBase = this.#mappableCount > 0 || this.isDirty;
-    if (this.#mappableCount > 0) this.#rememberCached();
+    this.#pages?.noteDroppedExtents(this.isDirty);
+    this.#rememberCached();
     this.changes++;
     for (const region of [...this.#stored.keys()]) this.#drop(region);
     this.#stored = NO_REGIONS;
@@ -298,7 +302,7 @@ export class FileContent {
     const unpinned = [...this.#stored.keys()].filter((region) => !pinned.has(region));
     if (unpinned.length === 0) return;
     // The bases of mapped pages are remembered for a whole file at a time.
-    if (this.isMappable) this.#rememberCached();
+    if (this.#inode?.isMappable === true) this.#rememberCached();
     else unpinned.length = Math.ceil(unpinned.length * part);
     this.allRegionsKnown = false;
     for (const region of unpinned) this.#drop(region);
@@ -308,7 +312,7 @@ export class FileContent {
   /** Drops all clean content. The kernel's pages are invalidated too. */
   wipe(): void {
     this.forgetStored();
-    this.#stalePages = null;
+    this.#pages?.forgetStale();
   }
 
   /** Every stored region from `region` on is gone. */
@@ -468,10 +472,9 @@ export class FileContent {
     this.#frozen = null;
     // A hidden write may have arrived behind a commit of attributes alone.
     this.#isHidden &&= this.isDirty;
-    if (merged.length === 0 || this.#mappableCount === 0) return;
-    this.#stalePages ??= new StalePages();
     for (const { region, start, cached } of merged) {
-      const stale = this.#stalePages.of(region);
+      const stale = this.#pages?.trackStale()?.of(region);
+      if (stale === undefined) return;
       const end = start + cached.length;
       stale.set(start, end, { kind: "inline", data: cached }, 0);
       this.#active.regions.get(region)?.visit(start, end, (from, to, dirty) => {
@@ -514,52 +517,29 @@ export class FileContent {
 
   // ---- shared mappings (page-bases.ts) ----
 
-  /** A writable handle was opened or released. A mapping keeps its handle open. */
-  countMappable(change: 1 | -1): void {
-    this.#mappableCount += change;
-    if (this.#mappableCount === 0) this.#stalePages = null;
-  }
-
-  /** A shared mapping may dirty its pages. Their bases must then be among the known regions. */
-  get isMappable(): boolean {
-    return this.#mappableCount > 0;
-  }
-
   /** Of the dirty and the stale pages, while no flush runs. */
   get pageBases(): BaseMap[] {
-    return [...this.#active.bases.values(), ...(this.#stalePages?.regions.values() ?? [])];
-  }
-
-  /** Some open handle can fill the kernel's page cache. */
-  get hasReaders(): boolean {
-    return this.readerCount > 0 || this.#mappableCount > 0;
+    return [...this.#active.bases.values(), ...(this.#pages?.stale?.regions.values() ?? [])];
   }
 
   /** The kernel's pages in this range equal the mount's view. */
   noteCached(offset: Offset, length: number): void {
-    if (this.#stalePages === null) return;
-    for (const { region, start, end } of regionSpans(offset, length)) this.#stalePages.of(region).clear(start, end);
+    const stale = this.#pages?.stale;
+    if (stale == null) return;
+    for (const { region, start, end } of regionSpans(offset, length)) stale.of(region).clear(start, end);
   }
 
   /** The same for a range of any length that the kernel and the mount have both zeroed. */
   noteZeroed(offset: Offset, end: Offset): void {
-    for (const [region, map] of this.#stalePages?.regions ?? []) {
+    for (const [region, map] of this.#pages?.stale?.regions ?? []) {
       const base = offsetInRegion(region, 0);
       map.clear(distance(base, offset, REGION_BYTES), distance(base, end, REGION_BYTES));
     }
   }
 
-  /** Records that the kernel alone may zero these bytes of its last page. Zeros there are then no change by the application. */
-  noteZeroedByKernel({ start: offset, end }: ByteSpan): void {
-    if (this.#mappableCount === 0) return;
-    this.#stalePages ??= new StalePages();
-    for (const { region, start, end: stop } of regionSpans(offset, distance(offset, end, LARGEST_PAGE_BYTES)))
-      setBase(this.#stalePages.of(region), start, stop, null);
-  }
-
   /** Whether the range has written-back pages whose untouched bytes another mount may have changed. Only a flush merges them. */
   mayNeedMerge(offset: Offset, length: number): boolean {
-    if (!this.#hasDroppedBase) return false;
+    if (this.#pages?.hasDroppedBase !== true) return false;
     return regionSpans(offset, length).some(({ region, start, end }) =>
       [this.#active, this.#frozen].some((layer) => {
         const bases = layer?.bases.get(region);
@@ -582,10 +562,10 @@ export class FileContent {
 
   /** Before a writeback of mapped pages: records their bases. A range that is dirty already keeps its base, or stays without one. */
   noteWriteback(offset: Offset, length: number): void {
-    if (this.#mappableCount === 0) return;
+    if (this.#inode?.isMappable !== true) return;
     for (const { region, start, end } of regionSpans(offset, length)) {
       const bases = mapOf(this.#ownActive().bases, region);
-      const layers = [this.#stalePages?.of(region), this.#frozen?.regions.get(region), this.#stored.get(region)];
+      const layers = [this.#pages?.stale?.of(region), this.#frozen?.regions.get(region), this.#stored.get(region)];
       const known = layers.filter((layer) => layer !== undefined) as ExtentMap<Source | Base>[];
       mapOf(this.#active.regions, region).visit(start, end, (cleanStart, cleanEnd, dirty) => {
         if (dirty !== null) return;
@@ -599,13 +579,14 @@ export class FileContent {
   }
 
   #rememberCached(): void {
-    this.#stalePages ??= new StalePages();
+    const stale = this.#pages?.trackStale();
+    if (stale == null) return;
     const regions = new Set([...this.#stored.keys(), ...this.#active.regions.keys(), ...(this.#frozen?.regions.keys() ?? [])]);
-    if (this.allRegionsKnown) for (const region of this.#stalePages.regions.keys()) regions.add(region);
+    if (this.allRegionsKnown) for (const region of stale.regions.keys()) regions.add(region);
     for (const region of regions) {
-      if (this.isRegionKnown(region)) this.#stalePages.remember(region, this.storedRegion(region), this.#dirtyMaps(region));
+      if (this.isRegionKnown(region)) stale.remember(region, this.storedRegion(region), this.#dirtyMaps(region));
     }
-    this.#stalePages.restWasHole ||= this.allRegionsKnown;
+    stale.restWasHole ||= this.allRegionsKnown;
   }
 }
 

@@ -176,7 +176,7 @@ export class Inode extends DirtyState implements Attr {
       if (wasCorrupt || loaded.attributes.generation !== this.#stored.generation) this.#content?.forgetStored();
       if (loaded.attributes.size < this.#stored.size) this.#content?.dropMappedBeyond(loaded.attributes.size);
       if (wasCorrupt) this.#regionPlace = null;
-      if (this.isRegular) this.inKernel.noteForeignChange(loaded.attributes);
+      if (this.isRegular) this.inKernel.attributes.noteForeignChange(loaded.attributes);
       if (loaded.attributes.uid !== this.#stored.uid || loaded.attributes.gid !== this.#stored.gid) {
         this.#ownerChange = noteOwnerChange(this.#ownerChange, this.uid);
         if (this.pending !== null) this.resetPending(pendingAfterOwnerChange(this.pending, this.#stored, loaded.attributes));
@@ -232,9 +232,22 @@ export class Inode extends DirtyState implements Attr {
     if (this.openCount > 0 && this.isRegular && seq > 0 && seq < PROVISIONAL_MIN) this.#memory.notes?.committed(this.ino, seq);
   }
 
-  override closed(): void {
-    super.closed();
-    if (this.openCount === 0) this.#inKernel?.releaseTimes();
+  /** The number of handles, and of pins that count as one. */
+  get openCount(): number {
+    return this.#inKernel?.openers.count ?? 0;
+  }
+
+  /** See Openers. */
+  get isMappable(): boolean {
+    return this.#inKernel?.openers.isMappable === true;
+  }
+
+  opened(): void {
+    this.inKernel.pin();
+  }
+
+  closed(): void {
+    this.inKernel.unpin();
     // There is no handle left to fence after a restart.
     if (this.openCount === 0 && this.#committedSeq > 0) this.#memory.notes?.committed(this.ino, 0);
   }
@@ -253,7 +266,7 @@ export class Inode extends DirtyState implements Attr {
   /** The node has granted a lease with the commit that committed() has just applied. */
   leaseGranted(): void {
     this.#validity = this.isStale ? "leased-stale" : "leased";
-    this.#inKernel?.noteGlimpse(0);
+    this.#inKernel?.attributes.noteGlimpse(0);
   }
 
   #loseLease(): void {
@@ -270,7 +283,7 @@ export class Inode extends DirtyState implements Attr {
 
   /** It may have changed elsewhere, and must be refetched unless the node is unreachable. */
   requireRevalidation(): void {
-    if (this.#inKernel !== null) this.#inKernel.hasUnleasedPages = true;
+    this.#inKernel?.pages.markUnleased();
     this.#loseLease();
     this.#directory?.expire();
   }
@@ -456,7 +469,7 @@ export class Inode extends DirtyState implements Attr {
     this.#content?.wipe();
     this.#regionPlace = null;
     this.#xattrs = null;
-    this.#inKernel?.markPagesUnknown();
+    this.#inKernel?.pages.markUnknown();
   }
 
   /** All of the file's extents are cached. Their chunks outlive the file by the node's grace period. */
@@ -500,7 +513,7 @@ export class Inode extends DirtyState implements Attr {
   }
 
   get content(): FileContent {
-    this.#content ??= new FileContent(this.#memory.contents);
+    this.#content ??= new FileContent(this.#memory.contents, this);
     return this.#content;
   }
 
@@ -569,15 +582,10 @@ export class Inode extends DirtyState implements Attr {
     return pending === undefined || this.#content?.isHidden === true ? this.#stored.size : maxOffset(this.#stored.size, pending);
   }
 
-  /** Whether the file may have holes that dirty pages in the kernel have filled. cp and tar skip a hole, so it must show none. */
-  get hidesHoles(): boolean {
-    return this.#inKernel?.mayHaveFilledHoles === true && this.#stored.allocated < this.size;
-  }
-
   get blocks(): number {
     const added = this.#content?.isDirty === true ? this.#content.newBytes : 0;
     const bytes = this.#stored.allocated + added + this.reservedBytes;
-    return Math.ceil(Math.max(bytes, this.hidesHoles ? Number(this.size) : 0) / STAT_BLOCK_BYTES);
+    return Math.ceil(Math.max(bytes, this.#inKernel?.pages.hidesHoles === true ? Number(this.size) : 0) / STAT_BLOCK_BYTES);
   }
 
   get atimeSec(): number {

@@ -14,7 +14,7 @@
  *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
  *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
  *   write-order.ts                          POSIX order or close-to-open consistency
- *   kernel-file.ts                          what the kernel knows of a file
+ *   kernel-file.ts                          the kernel's state of a file: openers.ts, kernel-pages.ts and kernel-attributes.ts
  *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
  *   inode-change.ts, attributes.ts          optimistic updates: setattr and extended attributes
  *
@@ -249,7 +249,7 @@ export class NamespaceCache {
 
   async #statShared(inode: Inode): Promise<Attr> {
     const seen = await this.order.glimpse(inode).catch((error) => (isStale(error) ? null : Promise.reject(error)));
-    if (seen !== null && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode.inKernel.show(seen);
+    if (seen !== null && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode.inKernel.attributes.show(seen);
     return await this.get(inode.number);
   }
 
@@ -365,7 +365,7 @@ export class NamespaceCache {
 
   #absorbByNumber(loaded: LoadedInode, wasUnknown: boolean): Inode {
     const inode = this.absorb(loaded);
-    if (wasUnknown && inode.isRegular) inode.inKernel.markSizeUnknown();
+    if (wasUnknown && inode.isRegular) inode.inKernel.attributes.markSizeUnknown();
     return inode;
   }
 
@@ -379,7 +379,7 @@ export class NamespaceCache {
         throw this.shard.rejectResponse(loaded.number, "attributes are older than in an earlier response");
       }
       // A change comes without a recall if, for example, the node has reached its lease limit. Pages under ranges have their own recalls.
-      const isAnnounced = known.isStale || (known.isShared && !known.inKernel.hasUnleasedPages);
+      const isAnnounced = known.isStale || (known.isShared && !known.inKernel.pages.areUnleased);
       if (known.openCount > 0 && !isAnnounced && loaded.attributes.generation > known.stored.generation) this.invalidate(known);
       known.absorb(loaded, nowMs);
       if (loaded.counters !== null) known.cachedDirectory?.seen(loaded.counters);
@@ -505,7 +505,7 @@ export class NamespaceCache {
 
   /** Invalidates the kernel's cache of an inode without waiting. */
   invalidate(inode: Inode): void {
-    if (inode.isRegular) inode.inKernel.hasUnleasedPages = false;
+    if (inode.isRegular) inode.inKernel.pages.clearUnleased();
     this.kernel?.invalidateInode(inode.ino).catch(() => undefined);
   }
 

@@ -127,7 +127,7 @@ export class DirectoryReader {
     if (loaded !== null) return this.#namespace.uncached(loaded);
     const inode = this.#namespace.peek(number);
     // The size of an open file that other mounts change must reach the kernel by the rules of fuse/size/kernel-sizes.ts.
-    if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.bounds != null)) return null;
+    if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.attributes.bounds != null)) return null;
     return this.#namespace.isUsable(inode) ? inode : null;
   }
 }

@@ -110,7 +110,7 @@ export class NewInode {
       if (!leased) directory.forget();
     } else {
       inode.content.allRegionsKnown = true;
-      inode.inKernel.markPagesCurrent(0);
+      inode.inKernel.pages.markCurrent(0);
     }
     return inode;
   }

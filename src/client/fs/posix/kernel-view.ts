@@ -2,26 +2,48 @@
 import type { ByteSpan, SizeBounds } from "./size-bounds.ts";
 import type { Attr, Vfs } from "./vfs.ts";
 
+/** The attributes against which the kernel checks permissions. */
+export type Access = Pick<Attr, "mode" | "uid" | "gid">;
+
 export interface KernelView {
   /** The cached attributes, for any reply. */
   readonly shown: Attr;
-  readonly openCount: number;
-  /** null: the kernel has the file's size, because every change of it was a write of this mount. */
-  readonly bounds: SizeBounds | null;
-  /** The mode and owner that the kernel was last given for its checks of permissions. They are tracked together with the size. */
-  access: Pick<Attr, "mode" | "uid" | "gid"> | null;
-  /** The kernel may have missed a change of the file. */
-  readonly hasChangedElsewhere: boolean;
-  /** A READ may have filled or locked pages of the file. */
-  wasRead: boolean;
-  /** A descriptor that writes through the page cache may be open. */
-  hasCachedWriters: boolean;
-  /** The kernel may have changes that it has not written back yet. */
-  readonly mayHaveDirtyPages: boolean;
-  /** Returns `bounds`, and creates them if needed. */
-  trackSize(): SizeBounds;
+  readonly openers: OpenersView;
+  readonly pages: PagesView;
+  readonly attributes: AttributesView;
+}
+
+export interface OpenersView {
+  /** The number of handles, and of pins that count as one. */
+  readonly count: number;
+  /** Whether the kernel may have changes that it has not written back yet. */
+  readonly mayDirtyPages: boolean;
+  /** Whether a descriptor that writes through the page cache may be open. */
+  readonly hasCachedWriters: boolean;
+  /** Whether writes bypass the page cache while another descriptor reads through it. */
+  readonly hasUncachedWriter: boolean;
+  noteCachedWriter(): void;
+  noteUncachedWriter(): void;
+}
+
+export interface PagesView {
+  /** Whether a READ may have filled or locked pages of the file. */
+  readonly wasRead: boolean;
+  noteRead(): void;
   /** Records that the kernel may zero these cached bytes, so that their writeback does not count as an application's change. */
   noteZeroedByKernel(span: ByteSpan): void;
+}
+
+export interface AttributesView {
+  /** The bounds on the kernel's size. null: the kernel has the file's size, because every change of it was a write of this mount. */
+  readonly bounds: SizeBounds | null;
+  /** Whether the kernel may have missed a change of the file. */
+  readonly hasChangedElsewhere: boolean;
+  /** The mode and owner that the kernel was last given. null: the size is not tracked, so neither are they. */
+  readonly access: Access | null;
+  noteAccess(access: Access): void;
+  /** Returns `bounds`, and creates them if needed. */
+  trackSize(): SizeBounds;
 }
 
 /** A filesystem whose files other mounts can resize has these calls. */

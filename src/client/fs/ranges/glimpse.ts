@@ -69,19 +69,19 @@ export class Glimpses {
     for (;;) {
       await this.#session.declared();
       if (!this.#session.hasGlimpses) return null;
-      const [{ truncates }, askedAt, fetch] = [inode.inKernel, namespace.order.now, shard.fetchAlong(inode, null, false)];
+      const [{ truncates }, askedAt, fetch] = [inode.inKernel.attributes, namespace.order.now, shard.fetchAlong(inode, null, false)];
       const asking = this.#session.call("rangeGlimpse", { ns: shard.name, ino: inode.number });
       const response = await namespace.waits.watch("the size that other mounts have written", inode.ino, asking);
       if (response === null) continue;
       if (namespace.absorbFile(inode, fetch.open(response.file))) namespace.order.fetched(inode, askedAt);
       else await namespace.fetchAgain(inode.number);
-      if (inode.inKernel.truncates !== truncates) continue;
+      if (inode.inKernel.attributes.truncates !== truncates) continue;
       // With a lease, the writers have flushed since their reports.
       const reports = inode.isLeased ? [] : response.reports.map((report) => this.#decode(inode, report));
-      inode.inKernel.noteGlimpse(reports.map(({ size }) => size).reduce(maxOffset, 0));
+      inode.inKernel.attributes.noteGlimpse(reports.map(({ size }) => size).reduce(maxOffset, 0));
       if (reports.length === 0) return inode;
       const seen = reports.reduce(withReport, copyAttr(inode));
-      inode.inKernel.holdTimes(seen, reports.length + 1);
+      inode.inKernel.attributes.holdTimes(seen, reports.length + 1);
       return seen;
     }
   }

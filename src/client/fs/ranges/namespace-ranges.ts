@@ -145,7 +145,7 @@ export class NamespaceRanges implements WriteOrder {
       // A short read tells the size. Another mount's write further on makes it a hole instead.
       const flushed = want.range.end > size ? this.#flushOthers(inode, rangeAt(size)) : Promise.resolve();
       const outcome = await waits(flushed.then(() => this.#table.lease(inode, want)));
-      if (outcome === "refused") inode.inKernel.hasUnleasedPages = true;
+      if (outcome === "refused") inode.inKernel.pages.markUnleased();
       if (outcome !== "fetched") await this.#namespace.fetchAgain(inode.number);
       if (inode.size >= size || inode.size >= want.range.end) return;
     }
@@ -172,7 +172,7 @@ export class NamespaceRanges implements WriteOrder {
 
   async #glimpse(inode: Inode): Promise<Attr> {
     if (this.#isCurrentIn(inode, WHOLE_FILE)) {
-      inode.inKernel.noteGlimpse(0);
+      inode.inKernel.attributes.noteGlimpse(0);
       return inode;
     }
     if (!this.#table.files.has(inode.number) && (await this.#regainsLease(inode))) return inode;
@@ -180,7 +180,7 @@ export class NamespaceRanges implements WriteOrder {
     if (seen !== null) return seen;
     for (let { size } = inode; ; size = inode.size) {
       await this.#collect(inode, rangeAt(size));
-      inode.inKernel.noteGlimpse(0);
+      inode.inKernel.attributes.noteGlimpse(0);
       if (inode.size >= size) return inode;
     }
   }

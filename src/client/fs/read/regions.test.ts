@@ -4,6 +4,7 @@ import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.
 import { FileContent } from "../inodes/file-content.ts";
 import { InodeBudget } from "../inodes/inode-budget.ts";
 import { InodeTable } from "../inodes/inode-table.ts";
+import { KernelFile } from "../inodes/kernel-file.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import { chunkSource } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";
@@ -26,8 +27,8 @@ function openFile(onRequest = () => {}) {
   const { contents } = table.memory;
   const stored = { size: FILE_BYTES, generation: 1, regionGenerations: Array(100).fill(1) };
   const addFile = (number: number, state = {}) => {
-    const content = new FileContent(contents);
-    const file = { number, size: FILE_BYTES, stored, content, hasContent: true, isPinned: true, regionPlace: null, ...state };
+    const file = { number, size: FILE_BYTES, stored, hasContent: true, isPinned: true, regionPlace: null, ...state };
+    Object.assign(file, { content: new FileContent(contents, file), knownInKernel: new KernelFile(file) });
     table.add(file);
     return file;
   };
@@ -79,7 +80,8 @@ test.each([false, true])("an eviction during each request makes no call repeat o
     content.adoptStored(100, { map });
     content.evictStored(1);
   });
-  if (isMappable) content.countMappable(1);
+  inode.isMappable = isMappable;
+  if (isMappable) inode.knownInKernel.addHandle("mappable");
   expect([await read(REGION_BYTES - KIB, 2 * KIB), requests]).toEqual([2 * KIB, 3]);
   await loadRegionList(namespace, inode, [2, 3, 4, 5, 6, 7]);
   expect([requests, content.isRegionKnown(0), content.isRegionKnown(2)]).toEqual([5, false, true]);

@@ -32,7 +32,7 @@ export class SmallFiles {
   /** Reads an unchanged small file straight from its record, in L1 or in the pool. Its extents then need no memory. null: it is not there. */
   readWhole(namespace: NamespaceCache, inode: Inode, offset: number, length: number): ReadResult | null {
     const { content } = inode;
-    if (inode.pending !== null || content.isDirty || content.isMappable || content.isRegionKnown(0)) return null;
+    if (inode.pending !== null || content.isDirty || inode.isMappable || content.isRegionKnown(0)) return null;
     const whole = this.records.pinWholeFile(inode);
     if (whole === null) return inode.size <= INLINE_FILE_MAX_BYTES ? readStaged(namespace, inode, offset, length) : null;
     const { bytes, cell } = whole;

@@ -47,7 +47,9 @@ export function placeAppended(namespace: NamespaceCache, inode: Inode): void {
  */
 export function isWatched(namespace: NamespaceCache, inode: Inode, caller: Caller, bytes: number): boolean {
   if (namespace.order.isPosix) return false;
-  return inode.content.readerCount > 0 && caller.isCached !== true && bytes <= WHOLE_WRITE_MAX_BYTES && canCommit(namespace, inode);
+  return (
+    inode.inKernel.openers.hasReadOnlyHandles && caller.isCached !== true && bytes <= WHOLE_WRITE_MAX_BYTES && canCommit(namespace, inode)
+  );
 }
 
 function canCommit(namespace: NamespaceCache, inode: Inode): boolean {

@@ -189,7 +189,7 @@ export class FileWriter {
       caller.requireLock?.();
       caller.beforeEffect?.();
       // A mapping cannot extend a file, but the kernel may not know yet that another mount has shortened it.
-      const isMapped = caller.isWriteback === true && content.isMappable;
+      const isMapped = caller.isWriteback === true && inode.isMappable;
       const data = isMapped ? whole.subarray(0, distance(offset, inode.inKernel.shown.size, whole.length)) : whole;
       if (data.length === 0) return whole.length;
       if (append && content.frozen === null) placeAppended(namespace, inode);

@@ -319,14 +319,14 @@ async function commitFrozen(
     if (endsTurn) retry.turnEnded();
     for (const segment of receipted) buffer.uploads.accepted(segment);
     releaseSurplusPuts(regions, unsent, (refs) => shard.releaseChunks(refs));
-    const followsKernel = inode.inKernel.arePagesCurrent;
+    const followsKernel = inode.inKernel.pages.areCurrent;
     basis = result.seq;
     const isNewest = inode.committed(result.seq, attributes);
     if (isNewest) content.replaceStored(some);
     else content.forgetStored();
     if (isNewest && result.leased.length > 0) inode.leaseGranted();
     // The kernel's pages already contain these writes, so they match the new generation.
-    if (followsKernel) inode.inKernel.markPagesCurrent(attributes.generation);
+    if (followsKernel) inode.inKernel.pages.markCurrent(attributes.generation);
     inode.pendingCommitted(written);
     namespace.order.committed(inode, attributes);
     // Appended bytes move after a conflict, so their regions are committed again.
@@ -334,7 +334,7 @@ async function commitFrozen(
   } while (left.length > 0);
   content.commitFrozen(frozen.merged);
   if (frozen.merged.length > 0) {
-    inode.inKernel.markPagesUnknown();
+    inode.inKernel.pages.markUnknown();
     namespace.invalidate(inode);
   }
   if (!content.active.isEmpty) inode.addPending({ size: content.active.end });

@@ -121,7 +121,7 @@ function replaced({ pages }: OperationContext, ino: number, handle: HandleId, of
 
 /** Whether the range begins or ends within a page whose other bytes a mapping may change. */
 function sharesMappedPage({ vfs }: OperationContext, ino: number, handle: HandleId, offset: Offset, bytes: number): boolean {
-  if (vfs.kernelView?.(ino)?.mayHaveDirtyPages !== true) return false;
+  if (vfs.kernelView?.(ino)?.openers.mayDirtyPages !== true) return false;
   const page = BigInt(pageBytes());
   const end = BigInt(offset) + BigInt(bytes);
   return BigInt(offset) % page !== 0n || (end % page !== 0n && end < (vfs.knownSize?.(handle) ?? end));

@@ -14,8 +14,6 @@ const SELF_BLOCKED_MS = 250;
 const READ_ROUNDS_MAX = 16;
 
 export class FileSize {
-  /** Writes bypass the page cache while another descriptor reads through it, so even this mount's own extensions need rule 1. */
-  hasUncachedWriter = false;
   readonly #view: KernelView;
   readonly #tools: ResizerTools;
   readonly #resizer: Resizer;
@@ -31,12 +29,14 @@ export class FileSize {
   }
 
   get #mayBeTooLarge(): boolean {
-    return (this.#view.bounds?.atMost ?? 0) > this.#view.shown.size;
+    return (this.#view.attributes.bounds?.atMost ?? 0) > this.#view.shown.size;
   }
 
   get #mayBeTooSmall(): boolean {
-    const { bounds, shown } = this.#view;
-    return bounds !== null && (!bounds.isSettled || this.hasUncachedWriter) && bounds.atLeast < shown.size;
+    const { attributes, openers, shown } = this.#view;
+    const { bounds } = attributes;
+    // Beside an uncached writer, even this mount's own extensions need rule 1.
+    return bounds !== null && (!bounds.isSettled || openers.hasUncachedWriter) && bounds.atLeast < shown.size;
   }
 
   get mayDiffer(): boolean {
@@ -50,7 +50,7 @@ export class FileSize {
 
   #confirmForced(): void {
     this.#forcedBy = null;
-    this.#view.bounds?.confirmForced();
+    this.#view.attributes.bounds?.confirmForced();
   }
 
   /** Wraps the result of a request during which the kernel holds the inode's lock. */
@@ -73,7 +73,7 @@ export class FileSize {
     if (this.#mayBeTooLarge && !(await this.#holdingWrites(resizer.lower())) && !this.#tools.probe.isUsable) return view.shown.size;
     if (!this.#mayBeTooSmall) return view.shown.size;
     await resizer.lastCut;
-    if (!view.hasCachedWriters || !view.wasRead) return await resizer.raise(!view.hasCachedWriters);
+    if (!view.openers.hasCachedWriters || !view.pages.wasRead) return await resizer.raise(!view.openers.hasCachedWriters);
     return await resizer.lock.whileHeld(callersSyscall, (isHeld) => resizer.raise(isHeld));
   }
 
@@ -81,9 +81,9 @@ export class FileSize {
   attributesFor(pid: number, seen: Attr, isForIo: boolean): MaybePromise<Attr> {
     this.noteRequestOf(pid);
     const { mode, uid, gid } = seen;
-    const { access } = this.#view;
+    const { access } = this.#view.attributes;
     const hasNewAccess = !isForIo && (mode !== access?.mode || uid !== access.uid || gid !== access.gid);
-    if (hasNewAccess) this.#view.access = { mode, uid, gid };
+    if (hasNewAccess) this.#view.attributes.noteAccess(seen);
     // Aligning makes the kernel ignore the reply, and it would check permissions against the former mode.
     if (!this.mayDiffer || (hasNewAccess && !this.#tools.probe.isUsable)) return this.currentReply(seen);
     return this.align(() => syscallOf(pid)).then(async (size) => {
@@ -95,7 +95,7 @@ export class FileSize {
   /** The attributes with the file's present size, for a reply that follows at once. */
   currentReply(seen: Attr): Attr {
     const { size } = this.#view.shown;
-    this.#view.bounds?.include(size);
+    this.#view.attributes.bounds?.include(size);
     return { ...copyAttr(seen), size };
   }
 
@@ -117,16 +117,16 @@ export class FileSize {
 
   #wouldBePadded(offset: Offset, size: number, result: ReadResult): boolean {
     const bytes = bytesOf(result);
-    return bytes < size && addOffset(offset, bytes) < (this.#view.bounds?.atMost ?? 0);
+    return bytes < size && addOffset(offset, bytes) < (this.#view.attributes.bounds?.atMost ?? 0);
   }
 
   #noteCached(offset: Offset, size: number, result: ReadResult): ReadResult {
     const bytes = bytesOf(result);
     const end = addOffset(offset, bytes);
     if (bytes < size) this.#resizer.paddedFrom = minOffset(this.#resizer.paddedFrom, end);
-    const { bounds, hasCachedWriters, mayHaveDirtyPages } = this.#view;
+    const { attributes, openers } = this.#view;
     // The kernel zeroes pages only for writers, and a later open drops the pages of a file that has changed.
-    if ((hasCachedWriters || mayHaveDirtyPages) && bytes > 0) bounds?.noteCachedTo(end);
+    if ((openers.hasCachedWriters || openers.mayDirtyPages) && bytes > 0) attributes.bounds?.noteCachedTo(end);
     return result;
   }
 
@@ -151,7 +151,7 @@ export class FileSize {
 
   /** Call it before the reply to a write or a copy, after which the kernel's size is at least `end`. */
   beforeWriteReply(end: Offset): MaybePromise<void> {
-    const { bounds } = this.#view;
+    const { bounds } = this.#view.attributes;
     if (bounds === null) return;
     const needsWait = this.#lowerings.size > 0 || this.#resizer.lastCut !== null;
     if (needsWait || end > this.#view.shown.size || end > (bounds.cachedBeyondEnd?.start ?? end)) return this.#prepareWriteReply(end);
@@ -163,7 +163,7 @@ export class FileSize {
     while (this.#lowerings.size > 0) await Promise.allSettled(this.#lowerings);
     await resizer.inTurn(async () => {
       if (resizer.lastCut !== null) await withTimeout(resizer.lastCut, SELF_BLOCKED_MS);
-      const bounds = this.#view.trackSize();
+      const bounds = this.#view.attributes.trackSize();
       await resizer.dropBeyondEnd();
       bounds.noteWriteReply(end);
       const { ino, size } = this.#view.shown;
@@ -192,11 +192,11 @@ export class FileSize {
    */
   async #noteZeroedByTruncate(): Promise<void> {
     const view = this.#view;
-    const bounds = view.trackSize();
+    const bounds = view.attributes.trackSize();
     const cached = bounds.cachedBeyondEnd;
-    if (cached === null || !view.hasChangedElsewhere || !view.mayHaveDirtyPages) return;
+    if (cached === null || !view.attributes.hasChangedElsewhere || !view.openers.mayDirtyPages) return;
     const start = (await this.#resizer.observe()) ?? maxOffset(cached.start, bounds.atLeast);
-    view.noteZeroedByKernel({ start, end: maxOffset(cached.end, bounds.cachedBeyondEnd?.end ?? 0) });
+    view.pages.noteZeroedByKernel({ start, end: maxOffset(cached.end, bounds.cachedBeyondEnd?.end ?? 0) });
   }
 
   /** Wraps the result of a truncate, up to its reply. */
@@ -211,7 +211,7 @@ export class FileSize {
 
   /** Records a reply whose size the kernel always takes. `excludesWriters`: it does so before the next call gets the inode's lock. */
   noteForcedReply(pid: number, size: Offset, excludesWriters: boolean): void {
-    const { bounds } = this.#view;
+    const { bounds } = this.#view.attributes;
     if (bounds === null) return;
     bounds.noteForcedReply(size);
     bounds.isSettled &&= excludesWriters && size === this.#view.shown.size;

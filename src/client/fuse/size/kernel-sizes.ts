@@ -32,7 +32,7 @@
  *   fuse_direct_IO            truncates the file to the kernel's size after a failed write            rollback.ts
  *                             ends a read at the kernel's size                                        ../ops/direct-io.ts
  *   fuse_file_mmap            drops all pages for a descriptor with FOPEN_DIRECT_IO                   ../invalidate/refilled-pages.ts
- *   fuse_page_mkwrite         dirties a page without a request                                        KernelView.mayHaveDirtyPages
+ *   fuse_page_mkwrite         dirties a page without a request                                        Openers.mayDirtyPages
  *   fuse_send_writepage       writes a page back up to the kernel's size                              client/fs/write/page-merge.ts
  *   fuse_writepages           zeroes the last page beyond the size, where it uses iomap               rules 1 and 4
  *   fuse_notify_store         raises the size, and fills pages                                        rule 1, ../invalidate/page-store.ts
@@ -69,7 +69,7 @@ export class KernelSizes {
   /** null: the file is closed, or the kernel is sure to have its size. */
   #tracked(ino: number): FileSize | null {
     const view = this.#viewOf(ino);
-    return view === null || view.bounds === null || view.openCount === 0 ? null : this.#fileOf(view);
+    return view === null || view.attributes.bounds === null || view.openers.count === 0 ? null : this.#fileOf(view);
   }
 
   /** The attributes for the reply to a GETATTR. `isForIo`: a read or a seek has sent it. */
@@ -89,9 +89,9 @@ export class KernelSizes {
   /** The attributes for the reply to a CREATE or LINK. They leave the size of an open file as it is, until the next GETATTR. */
   entryReply(attr: Attr): Attr {
     const view = this.#viewOf(attr.ino);
-    if (view?.bounds == null) return attr;
-    const size = view.wasRead && view.openCount > 0 ? minOffset(view.bounds.atMost, attr.size) : attr.size;
-    view.bounds.include(size);
+    if (view?.attributes.bounds == null) return attr;
+    const size = view.pages.wasRead && view.openers.count > 0 ? minOffset(view.attributes.bounds.atMost, attr.size) : attr.size;
+    view.attributes.bounds.include(size);
     return size === attr.size ? attr : withSize(attr, size);
   }
 
@@ -103,8 +103,7 @@ export class KernelSizes {
 
   /** Call it before the reply to an open whose descriptor writes through the page cache. */
   noteCachedWriter(ino: number): void {
-    const view = this.#viewOf(ino);
-    if (view !== null) view.hasCachedWriters = true;
+    this.#viewOf(ino)?.openers.noteCachedWriter();
   }
 
   /** Records a request of this thread, which shows that its previous call has returned. */
@@ -116,9 +115,9 @@ export class KernelSizes {
   read(pid: number, ino: number, offset: Offset, size: number, read: () => MaybePromise<ReadResult>): MaybePromise<ReadResult> {
     const view = this.#viewOf(ino);
     if (view === null) return read();
-    view.wasRead = true;
-    if (view.bounds !== null) this.#fileOf(view).noteRequestOf(pid);
-    return after(read(), (result) => (view.bounds === null ? result : this.#fileOf(view).resultFor(offset, size, result, read)));
+    view.pages.noteRead();
+    if (view.attributes.bounds !== null) this.#fileOf(view).noteRequestOf(pid);
+    return after(read(), (result) => (view.attributes.bounds === null ? result : this.#fileOf(view).resultFor(offset, size, result, read)));
   }
 
   /** Wraps the result of a request that holds the inode's lock, and changes no size. */
@@ -131,11 +130,11 @@ export class KernelSizes {
   write({ pid, isCached }: Caller, ino: number, offset: Offset, written: MaybePromise<number>): MaybePromise<number> {
     const view = this.#viewOf(ino);
     if (view === null) return written;
-    if (isCached !== true && view.wasRead && view.openCount > 1) {
-      view.trackSize();
-      this.#fileOf(view).hasUncachedWriter = true;
+    if (isCached !== true && view.pages.wasRead && view.openers.count > 1) {
+      view.attributes.trackSize();
+      view.openers.noteUncachedWriter();
     }
-    if (view.bounds === null && typeof written === "number") return written;
+    if (view.attributes.bounds === null && typeof written === "number") return written;
     const file = this.#fileOf(view);
     return after(file.whileLocked(pid, written), (bytes) =>
       bytes === 0 ? 0 : after(file.beforeWriteReply(addOffset(offset, bytes)), () => bytes),
@@ -144,7 +143,7 @@ export class KernelSizes {
 
   /** Records a failed write. The kernel then does not count the call's other parts either. */
   noteFailedWrite(ino: number): void {
-    const bounds = this.#viewOf(ino)?.bounds;
+    const bounds = this.#viewOf(ino)?.attributes.bounds;
     if (bounds == null) return;
     bounds.include(bounds.atLeast);
     bounds.isSettled = false;
@@ -164,11 +163,11 @@ export class KernelSizes {
   setattr(pid: number, ino: number, size: Offset | undefined, change: () => MaybePromise<Attr>): MaybePromise<Attr> {
     const view = this.#viewOf(ino);
     if (view === null) return change();
-    if (size !== undefined && size < view.shown.size) view.trackSize();
+    if (size !== undefined && size < view.shown.size) view.attributes.trackSize();
     const file = this.#fileOf(view);
     const reply = async (changing: MaybePromise<Attr>): Promise<Attr> => {
       const attr = await file.whileLocked(pid, changing);
-      const replySize = view.openCount > 0 ? await file.beforeResizeReply(size !== undefined) : view.shown.size;
+      const replySize = view.openers.count > 0 ? await file.beforeResizeReply(size !== undefined) : view.shown.size;
       file.noteForcedReply(pid, replySize, true);
       return replySize === attr.size ? attr : withSize(attr, replySize);
     };
@@ -179,11 +178,11 @@ export class KernelSizes {
   openTruncated<T>(pid: number, ino: number, open: () => MaybePromise<T>): MaybePromise<T> {
     const view = this.#viewOf(ino);
     if (view === null) return open();
-    if (view.shown.size > 0 || view.openCount > 0) view.trackSize();
+    if (view.shown.size > 0 || view.openers.count > 0) view.attributes.trackSize();
     const file = this.#fileOf(view);
     const opening = Promise.resolve(open()).then((opened) => {
       // The open does not hold the inode's lock, so another descriptor can write first.
-      file.noteForcedReply(pid, 0, view.openCount === 1);
+      file.noteForcedReply(pid, 0, view.openers.count === 1);
       return opened;
     });
     return file.whileTruncating(opening);

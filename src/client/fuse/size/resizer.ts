@@ -61,7 +61,7 @@ export class Resizer {
 
   /** Drops the cached bytes beyond the kernel's size, which it may have zeroed. undefined: there are none. */
   dropBeyondEnd(): Promise<void> | undefined {
-    const bounds = this.#view.trackSize();
+    const bounds = this.#view.attributes.trackSize();
     const span = bounds.cachedBeyondEnd;
     if (span === null) return undefined;
     bounds.noteDropped();
@@ -77,7 +77,7 @@ export class Resizer {
   /** Raises the kernel's size to the file's, and resolves to that size. `excludesWriters`: no writer can still act on the former size. */
   raise(excludesWriters: boolean): Promise<Offset> {
     const { notifier } = this.#tools;
-    const bounds = this.#view.trackSize();
+    const bounds = this.#view.attributes.trackSize();
     return this.#steps.run(async () => {
       if (bounds.atLeast >= this.#view.shown.size) return this.#view.shown.size;
       await this.dropBeyondEnd();
@@ -107,7 +107,7 @@ export class Resizer {
 
   async #lowerOnce(): Promise<"done" | "failed" | "overtaken"> {
     const view = this.#view;
-    const bounds = view.trackSize();
+    const bounds = view.attributes.trackSize();
     if (bounds.atMost <= view.shown.size) return "done";
     if (this.truncating !== null) return "overtaken";
     const { forcedReplies } = bounds;
@@ -125,7 +125,7 @@ export class Resizer {
 
   /** The kernel's size, once it has applied the last replies to a truncate and to a write. null: the probe has failed. */
   async #sizeAfterReplies(): Promise<Offset | null> {
-    const bounds = this.#view.trackSize();
+    const bounds = this.#view.attributes.trackSize();
     for (const endMs = performance.now() + STALLED_MS; ; ) {
       const size = await this.observe();
       const expected = this.overshoot !== null && performance.now() < this.overshoot.expectedUntilMs ? this.overshoot.end : 0;
@@ -162,7 +162,7 @@ export class Resizer {
    * of waiting READs. A second call changes nothing, so it returns.
    */
   #offer(size: Offset): Promise<Offset | null> {
-    const bounds = this.#view.trackSize();
+    const bounds = this.#view.attributes.trackSize();
     const { forcedReplies } = bounds;
     let isDecided = false;
     const lookup = (): Attr | Promise<Attr> =>
@@ -186,10 +186,10 @@ export class Resizer {
   refreshAttributes(attr: Attr): Promise<unknown> {
     return this.#steps.run(async () => {
       const size = await this.observe();
-      const { atMost } = this.#view.trackSize();
+      const { atMost } = this.#view.attributes.trackSize();
       // A write that has had its reply since would be cut off.
       const lookup = (): Attr | Promise<Attr> =>
-        size === atMost && size === this.#view.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
+        size === atMost && size === this.#view.attributes.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
       await withTimeout(this.#tools.probe.size(this.#ino, { lookup }), STALLED_MS);
     });
   }

@@ -57,10 +57,10 @@ export async function commitRelocation(
     throw error;
   });
   if (!result.ok) return null;
-  const followsKernel = inode.inKernel.arePagesCurrent;
+  const followsKernel = inode.inKernel.pages.areCurrent;
   if (inode.committed(result.seq, attributes)) content.replaceStored(maps);
   else content.forgetStored();
-  if (followsKernel) inode.inKernel.markPagesCurrent(attributes.generation);
+  if (followsKernel) inode.inKernel.pages.markCurrent(attributes.generation);
   // The merge of a mapped page would otherwise read its base from a chunk that is about to be deleted.
   for (const bases of content.pageBases) bases.overlay(relocation.changesOf(bases));
   return relocated;

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { KernelFile } from "./kernel-file.ts";
+import { KernelAttributes } from "./kernel-attributes.ts";
 
-const fileOf = (openCount: number) => ({ size: 100, openCount, stored: { size: 100, generation: 1 } });
+const attributesOf = (count: number) => new KernelAttributes({ size: 100, stored: { size: 100, generation: 1 } }, { count });
 
 test("a glimpsed size stays in all replies until a lease or a truncate", () => {
-  const known = new KernelFile(fileOf(1));
-  for (const end of [() => known.noteLease(), () => known.noteTruncate()]) {
+  const known = attributesOf(1);
+  for (const end of [() => known.noteGlimpse(0), () => known.noteTruncate()]) {
     known.noteGlimpse(500);
     expect(known.shown.size).toBe(500);
     end();
@@ -14,7 +14,7 @@ test("a glimpsed size stays in all replies until a lease or a truncate", () => {
 });
 
 test("the kernel may have any size that a closed file has had, but learns of an open file's only from the mount", () => {
-  const [closed, open] = [new KernelFile(fileOf(0)), new KernelFile(fileOf(1))];
+  const [closed, open] = [attributesOf(0), attributesOf(1)];
   for (const size of [900, 50]) for (const known of [closed, open]) known.noteForeignChange({ size, generation: 2 });
   expect([closed.bounds.atLeast, closed.bounds.atMost, open.bounds.atMost]).toEqual([50, 900, 100]);
 });

@@ -1,0 +1,138 @@
+/** The attributes that the kernel may have cached of one file, and those that it is shown. */
+import type { Access, AttributesView } from "../posix/kernel-view.ts";
+import { maxOffset } from "../posix/offsets.ts";
+import { SizeBounds } from "../posix/size-bounds.ts";
+import { type Attr, copyAttr, type Offset } from "../posix/vfs.ts";
+import type { InodeAttributes } from "../records/inode-record.ts";
+import type { Openers } from "./openers.ts";
+
+/** Implemented by Inode. */
+export interface CachedFile extends Attr {
+  readonly stored: InodeAttributes;
+}
+
+export class KernelAttributes implements AttributesView {
+  readonly #file: CachedFile;
+  readonly #openers: Openers;
+  #access: Access | null = null;
+  #hasLostSetId = false;
+  #bounds: SizeBounds | null = null;
+  #hasChangedElsewhere = false;
+  /** The end of other mounts' buffered writes, as of the last glimpse. */
+  #glimpsedSize: Offset = 0;
+  #truncates = 0;
+  /** The attributes of the last glimpse while the file is open, and the number of flushes that may follow it without any new write. */
+  #heldTimes: { readonly attr: Attr; readonly flushes: number } | null = null;
+
+  constructor(file: CachedFile, openers: Openers) {
+    this.#file = file;
+    this.#openers = openers;
+  }
+
+  /** Ends the state that lasts only while the file is open. */
+  noteLastClose(): void {
+    this.#heldTimes = null;
+  }
+
+  // ---- replies ----
+
+  get shown(): Attr {
+    return this.show(this.#file);
+  }
+
+  /** The attributes for a reply. A size below the glimpsed one would make the kernel cut the file under a concurrent read. */
+  show(attr: Attr): Attr {
+    const size = maxOffset(this.#file.size, this.#glimpsedSize);
+    const held = this.#heldFor(attr);
+    if (held === attr && size === attr.size) return attr;
+    return { ...copyAttr(attr), size, mtimeNsec: held.mtimeNsec, ctimeNsec: held.ctimeNsec };
+  }
+
+  /**
+   * The flush of an earlier write adds a nanosecond to a later write's times (../records/pending-attributes.ts). A glimpse has included
+   * that write already, so its times stay while the file is open. Otherwise tar would find that an idle file has changed under it.
+   */
+  holdTimes(attr: Attr, flushes: number): void {
+    if (this.#openers.count > 0 && this.#heldFor(attr) === attr) this.#heldTimes = { attr, flushes };
+  }
+
+  #heldFor(attr: Attr): Attr {
+    if (this.#heldTimes === null) return attr;
+    const { attr: held, flushes } = this.#heldTimes;
+    const addedNs = Math.max(Math.abs(attr.mtimeNsec - held.mtimeNsec), Math.abs(attr.ctimeNsec - held.ctimeNsec));
+    return attr.mtimeSec === held.mtimeSec && attr.ctimeSec === held.ctimeSec && addedNs <= flushes ? held : attr;
+  }
+
+  // ---- mode and owner ----
+
+  get access(): Access | null {
+    return this.#access;
+  }
+
+  noteAccess({ mode, uid, gid }: Access): void {
+    this.#access = { mode, uid, gid };
+  }
+
+  /** Whether a change of the content has cleared set-id bits. The kernel honours them until it has accepted newer attributes. */
+  get hasLostSetId(): boolean {
+    return this.#hasLostSetId;
+  }
+
+  noteLostSetId(): void {
+    this.#hasLostSetId = true;
+  }
+
+  // ---- size ----
+
+  get bounds(): SizeBounds | null {
+    return this.#bounds;
+  }
+
+  trackSize(): SizeBounds {
+    this.#access ??= this.#file.stored;
+    this.#bounds ??= new SizeBounds(this.#file.size, this.#openers.count > 0);
+    return this.#bounds;
+  }
+
+  get hasChangedElsewhere(): boolean {
+    return this.#hasChangedElsewhere;
+  }
+
+  /** How often this mount has truncated the file. */
+  get truncates(): number {
+    return this.#truncates;
+  }
+
+  #noteForeignSize(size: Offset): void {
+    const bounds = this.trackSize();
+    this.#hasChangedElsewhere = true;
+    bounds.isSettled = false;
+    // The replies about a closed file are not tracked, and any of them may carry this size.
+    if (this.#openers.count === 0) bounds.include(size);
+  }
+
+  /** Records that the kernel may still have the inode from before an eviction or a handover, with any size up to `atMost`. */
+  markSizeUnknown(atMost = this.#file.size): void {
+    this.#noteForeignSize(atMost);
+    for (const size of [0, atMost]) this.trackSize().include(size);
+  }
+
+  /** Call it before another mount's version replaces the stored attributes. */
+  noteForeignChange(next: InodeAttributes): void {
+    const { stored } = this.#file;
+    if (next.size !== stored.size || (this.#openers.count > 0 && next.generation !== stored.generation)) this.#noteForeignSize(next.size);
+  }
+
+  /** Records where other mounts' buffered writes end. */
+  noteGlimpse(end: Offset): void {
+    if (end === 0 && this.#glimpsedSize === 0) return;
+    this.#glimpsedSize = end;
+    this.#noteForeignSize(maxOffset(this.#file.size, end));
+  }
+
+  /** Records a truncate by this mount, which has collected other mounts' writes beyond the new size. */
+  noteTruncate(): void {
+    this.#truncates++;
+    this.#glimpsedSize = 0;
+  }
+}
