@@ -1,8 +1,9 @@
-/** Loaded by bunfig.toml before every test file: sets its time limit, and derives its random choices from the run's seed. */
-import { setDefaultTimeout } from "bun:test";
+/** Loaded by bunfig.toml before every test file: sets its time limit, seeds its random choices, and checks its mounts' waits. */
+import { afterAll, afterEach, setDefaultTimeout } from "bun:test";
 import { relative } from "node:path";
 import fc from "fast-check";
 import { Chance, SEED } from "../random/settings.ts";
+import { checkExpiredWaitsOfTest, removeExpiredWaitsFile } from "../support/mount/expired-waits.ts";
 
 /** For a test that sets no limit. It outlasts a wait's deadline, whose message says more. */
 const TEST_TIMEOUT_MS = 300_000;
@@ -14,6 +15,8 @@ process.env.PYTHONHASHSEED = String(SEED % UINT32_VALUES);
 
 fc.configureGlobal({ seed: SEED });
 setDefaultTimeout(TEST_TIMEOUT_MS);
+afterEach(checkExpiredWaitsOfTest);
+afterAll(removeExpiredWaitsFile);
 
 // Each file has its own sequence, so files that run concurrently do not draw the same names or ports.
 const chance = new Chance(Bun.hash.crc32(`${SEED} ${relative(import.meta.dir, Bun.main)}`));

@@ -1,5 +1,6 @@
 /** Runs commands without blocking the test process. A call into a hung mount sleeps until its server replies. */
 import { DEADLINE_MS } from "./deadline.ts";
+import { expiredWaitsVariable } from "./mount/expired-waits.ts";
 
 export interface RunOptions {
   cwd?: string;
@@ -23,6 +24,7 @@ export function cleanEnvironment(more: Record<string, string> = {}): Record<stri
   return {
     ...(Object.fromEntries(kept) as Record<string, string>),
     ...(mark === undefined ? {} : { KISEKI_TEST_FILE_RUN: mark }),
+    ...expiredWaitsVariable(),
     ...more,
   };
 }

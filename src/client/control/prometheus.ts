@@ -1,4 +1,5 @@
 /** The Prometheus metrics of a mount or staging daemon. */
+import { expiredWaits } from "#common/metrics/expired-waits.ts";
 import { by, PrometheusPage, type Sample } from "#common/metrics/prometheus-page.ts";
 import type { MountActivity } from "./mount-view.ts";
 import type { CacheStats } from "./stats.ts";
@@ -113,6 +114,7 @@ function addActivity(page: PrometheusPage, { fuse, node, process, dirty, inodes,
     [{}, node.waiting],
   ]);
   page.counter("kiseki_requests_repeated_total", "Requests resent after a lost connection.", [[{}, node.repeated]]);
+  page.counter("kiseki_expired_waits_total", "Waits for the kernel that a timeout has ended.", by("wait", expiredWaits()));
   page.gauge("kiseki_dirty_bytes", "Bytes written by applications and not yet stored on the storage node.", [[{}, dirty.bytes]]);
   page.gauge("kiseki_dirty_files", "Files with dirty bytes.", [[{}, dirty.files]]);
   page.gauge("kiseki_cached_inodes", "Inodes in memory.", [[{}, inodes]]);

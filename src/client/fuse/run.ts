@@ -19,6 +19,7 @@ import type { KernelCache, Vfs } from "#client/fs/posix/vfs.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
+import { logExpiredWaitsTo } from "#common/metrics/expired-waits.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
 import { MARKING_MAX_READ, mountAt } from "#common/process/system/mountinfo.ts";
 import { MNT_DETACH } from "#ffi/libc/constants.ts";
@@ -87,6 +88,7 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
   const isPassed = passedDeviceOf(options.mountpoint) !== null;
   const mountpoint =
     incomingHandover === null && !isPassed ? await prepareMountpoint(options.mountpoint, { nonEmpty, allowOther }) : options.mountpoint;
+  logExpiredWaitsTo(log);
   const library = await loadLibfuse();
   const complaints: string[] = [];
   library.onLog((level, message) => {

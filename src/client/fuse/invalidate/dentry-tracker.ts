@@ -7,7 +7,7 @@
  */
 
 import { type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
-import { withTimeout } from "#common/async/timeout.ts";
+import { countingExpiry } from "#common/metrics/expired-waits.ts";
 import { requestNowMs } from "#common/process/request-clock.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 
@@ -231,6 +231,6 @@ export class KernelNames {
    */
   endingFor(pid: number, directory: number): Promise<unknown> | null {
     const ending = this.#repeating.has(pid) ? this.#endings.get(directory) : undefined;
-    return ending === undefined ? null : withTimeout(ending.done, REPEATED_WAIT_MS);
+    return ending === undefined ? null : countingExpiry("retried_lookup", ending.done, REPEATED_WAIT_MS);
   }
 }

@@ -3,6 +3,7 @@
 import { readFileSync } from "node:fs";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
+import { noteExpired } from "#common/metrics/expired-waits.ts";
 import { workerUrl } from "#common/worker-url.ts";
 import { addresses } from "#ffi/libc/libc.ts";
 import type { PageSpan } from "./locked-pages.ts";
@@ -146,6 +147,7 @@ export class NotifierThread {
       // It was abandoned.
       if (sent.length === 0) return;
       this.#hangs = true;
+      noteExpired("notifier");
       this.#log.warn({ notifications: sent.length }, "the kernel does not take notifications: its caches may be stale until it does");
       this.#resolve([...sent, ...this.#queue.values()]);
     }, TIMEOUT_MS);

@@ -11,6 +11,7 @@ import type { KernelCache, Name, Offset } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
+import { noteExpired } from "#common/metrics/expired-waits.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import type { RequestReader } from "../wire/requests.ts";
 import { KernelNames } from "./dentry-tracker.ts";
@@ -120,6 +121,7 @@ export class Notifier implements KernelCache {
    */
   whileWritebackWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
     return withTimeout(writing, SLOW_WRITEBACK_MS, () => {
+      noteExpired("writeback");
       const slow = this.whileWriteWaits(ino, offset, bytes, writing).finally(() => this.#slowWritebacks.delete(slow));
       this.#slowWritebacks.set(slow, ino);
       return slow;

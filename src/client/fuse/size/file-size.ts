@@ -4,6 +4,7 @@ import { addOffset, FILE_MAX_BYTES, maxOffset, minOffset } from "#client/fs/posi
 import { type Attr, after, copyAttr, type Offset, type ReadResult, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { countingExpiry } from "#common/metrics/expired-waits.ts";
 import { type SyscallKind, syscallOf } from "#common/process/system/current-syscall.ts";
 import { bytesOf } from "../wire/replies.ts";
 import { Resizer, type ResizerTools, STALLED_MS, withSize } from "./resizer.ts";
@@ -162,7 +163,7 @@ export class FileSize {
     const resizer = this.#resizer;
     while (this.#lowerings.size > 0) await Promise.allSettled(this.#lowerings);
     await resizer.inTurn(async () => {
-      if (resizer.lastCut !== null) await withTimeout(resizer.lastCut, SELF_BLOCKED_MS);
+      if (resizer.lastCut !== null) await countingExpiry("write_during_cut", resizer.lastCut, SELF_BLOCKED_MS);
       const bounds = this.#view.attributes.trackSize();
       await resizer.dropBeyondEnd();
       bounds.noteWriteReply(end);

@@ -3,6 +3,7 @@
  * for this mount, no writer can be about to act on an outdated size.
  */
 import { withTimeout } from "#common/async/timeout.ts";
+import { countingExpiry } from "#common/metrics/expired-waits.ts";
 import type { SyscallKind } from "#common/process/system/current-syscall.ts";
 
 /** The probe gets a free lock in well under this time. Only a longer wait is worth asking whether the waiting caller holds the lock. */
@@ -55,12 +56,14 @@ export class InodeLock {
     this.#nextHolder ??= Promise.withResolvers();
     const { promise: holder } = this.#nextHolder;
     this.#probeAttempt ??= this.#startProbe();
-    await withTimeout(Promise.race([holder, this.#probeAttempt]), OTHERS_LOCK_MS);
+    await countingExpiry("inode_lock", Promise.race([holder, this.#probeAttempt]), OTHERS_LOCK_MS);
     const isHeld = await withTimeout(holder, FREE_LOCK_MS);
     if (isHeld !== undefined) return isHeld;
     // lseek(SEEK_END) holds the lock and a read does not, but their requests are the same.
     const syscall = await callersSyscall();
-    return syscall === "lseek" || (await withTimeout(holder, syscall === "inspection" ? OTHERS_LOCK_MS : MAYBE_OWN_LOCK_MS, () => false));
+    if (syscall === "lseek") return true;
+    if (syscall === "inspection") return (await countingExpiry("inode_lock", holder, OTHERS_LOCK_MS)) === true;
+    return (await countingExpiry("untraced_lock", holder, MAYBE_OWN_LOCK_MS)) === true;
   }
 
   #startProbe(): Promise<void> {

@@ -3,7 +3,7 @@ import type { KernelView, SharedVfs } from "#client/fs/posix/kernel-view.ts";
 import { FILE_MAX_BYTES, maxOffset, minOffset } from "#client/fs/posix/offsets.ts";
 import { type Attr, copyAttr, type Offset } from "#client/fs/posix/vfs.ts";
 import { Serial } from "#common/async/serial.ts";
-import { withTimeout } from "#common/async/timeout.ts";
+import { countingExpiry, noteExpired } from "#common/metrics/expired-waits.ts";
 import type { Notifier } from "../invalidate/notifier.ts";
 import { InodeLock } from "./inode-lock.ts";
 import type { Probe } from "./probe.ts";
@@ -131,6 +131,7 @@ export class Resizer {
       const expected = this.overshoot !== null && performance.now() < this.overshoot.expectedUntilMs ? this.overshoot.end : 0;
       const isPending = size !== null && (size > bounds.atMostAfterForced || size < expected);
       if (isPending && performance.now() < endMs) continue;
+      if (isPending) noteExpired("kernel_size");
       this.overshoot = null;
       return size;
     }
@@ -148,7 +149,7 @@ export class Resizer {
       for (let tries = 0; tries < LOWERING_TRIES_MAX && found !== null && found > size; tries++) found = await this.#offer(size);
       return found;
     };
-    const cutting = withTimeout(cut(), STALLED_MS, () => null);
+    const cutting = countingExpiry("probe", cut(), STALLED_MS);
     // Recalls wait for the cut. Otherwise it could hide a write that another mount finishes meanwhile.
     void notifier.pages.invalidating(
       this.#ino,
@@ -172,7 +173,7 @@ export class Resizer {
     bounds.include(size);
     bounds.isSettled = false;
     const calls = [0, 1].map(() => this.#tools.probe.size(this.#ino, { lookup }));
-    const cut = withTimeout(Promise.all([this.#lastCut, ...calls]), STALLED_MS).then(() => {
+    const cut = countingExpiry("probe", Promise.all([this.#lastCut, ...calls]), STALLED_MS).then(() => {
       isDecided = true;
       if (this.#lastCut === cut) this.#lastCut = null;
     });
@@ -190,13 +191,13 @@ export class Resizer {
       // A write that has had its reply since would be cut off.
       const lookup = (): Attr | Promise<Attr> =>
         size === atMost && size === this.#view.attributes.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
-      await withTimeout(this.#tools.probe.size(this.#ino, { lookup }), STALLED_MS);
+      await countingExpiry("probe", this.#tools.probe.size(this.#ino, { lookup }), STALLED_MS);
     });
   }
 
   /** The kernel's present size. null: the probe has failed. */
   observe(): Promise<Offset | null> {
-    return withTimeout(this.#tools.probe.size(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS, () => null);
+    return countingExpiry("probe", this.#tools.probe.size(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS);
   }
 
   /** The kernel ignores the attributes in a reply if they were invalidated after its request. */
