@@ -11,8 +11,8 @@ const OPEN_TREE_CLONE = 1;
 const AT_FDCWD = -100;
 const AT_SYMLINK_NOFOLLOW = 0x100;
 const AT_STATX_DONT_SYNC = 0x4000;
-const STATX_SIZE = 0x200;
-const STATX_SIZE_AT = 40;
+const STATX_BASIC_STATS = 0x7ff;
+const STATX_AT = { uid: 20, gid: 24, mode: 28, size: 40 } as const;
 const STATX_BYTES = 256;
 /** asm/unistd_64.h, asm-generic/unistd.h */
 const SYS_GETDENTS64 = process.arch === "x64" ? 217 : 61;
@@ -65,10 +65,12 @@ export function resolveName(fd: number, name: Uint8Array): void {
   libc.statx(fd, name, AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, 0, status);
 }
 
-/** Resolves a path, and returns the size that the kernel has cached for the file, or -errno. */
-export function cachedSize(path: string): bigint {
-  const result = libc.statx(AT_FDCWD, Buffer.from(`${path}\0`), AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, STATX_SIZE, status);
-  return result < 0 ? -BigInt(errno()) : Buffer.from(status).readBigUInt64LE(STATX_SIZE_AT);
+/** Resolves a path. Returns the size, mode, user and group that the kernel has cached for the file, or only -errno. */
+export function cachedAttributes(path: string): (bigint | number)[] {
+  const result = libc.statx(AT_FDCWD, Buffer.from(`${path}\0`), AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, status);
+  if (result < 0) return [-errno()];
+  const [found, { size, mode, uid, gid }] = [Buffer.from(status), STATX_AT];
+  return [found.readBigUInt64LE(size), found.readUInt16LE(mode), found.readUInt32LE(uid), found.readUInt32LE(gid)];
 }
 
 /** lremovexattr(2). Returns 0 or -errno. */

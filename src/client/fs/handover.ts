@@ -9,7 +9,7 @@ import type { HandedLosses, Losses } from "./journal/losses.ts";
 import { describeHandle, type OpenHandle, type OpenHandles } from "./open-handles.ts";
 import type { NotedHandle } from "./posix/crash-notes.ts";
 import { FsError } from "./posix/errno.ts";
-import { FILE_MAX_BYTES } from "./posix/offsets.ts";
+import { FILE_MAX_BYTES, toOffset } from "./posix/offsets.ts";
 import { type HandleId, OpenFlag } from "./posix/vfs.ts";
 import { decodeInode, encodeInode, FileType } from "./records/inode-record.ts";
 import { CorruptionError } from "./shard/corruption.ts";
@@ -38,6 +38,8 @@ export interface HandedInode {
   readonly isWriteLost: boolean;
   /** null: derive it from the link count. */
   readonly isOrphan: boolean | null;
+  /** The bounds on the kernel's size of the file, in decimal. Absent before release 0.8.0, and after a crash. */
+  readonly kernelSize?: { readonly atLeast: string; readonly atMost: string } | undefined;
   /** Ranges reserved by fallocate(2). */
   readonly reserved: readonly (readonly [start: number, end: number])[];
   /** null: the node has it. */
@@ -130,8 +132,10 @@ function describeOpenFiles(volumes: readonly Volume[], handles: OpenHandles): Ha
       if (inode.openCount === 0 && !(isRemoved && removed++ < REMOVED_MAX)) continue;
       const { ino, isWriteLost, isOrphan } = inode;
       const kernelGeneration = inode.inKernel.pages.generation;
+      const { atLeastForWriters = inode.size, atMost = inode.size } = inode.inKernel.attributes.bounds ?? {};
+      const kernelSize = { atLeast: String(atLeastForWriters), atMost: String(atMost) };
       const record = isRemoved ? recordOf(inode) : null;
-      inodes.push({ ino, kernelGeneration, isWriteLost, isOrphan, reserved: inode.reserved?.ranges ?? [], record });
+      inodes.push({ ino, kernelGeneration, kernelSize, isWriteLost, isOrphan, reserved: inode.reserved?.ranges ?? [], record });
     }
   }
   return { inodes, handles: [...handles.all].map(([id, handle]) => describeHandle(id, handle)), nextHandle: handles.next };
@@ -171,13 +175,22 @@ function reopen(volume: Volume, inode: Inode | FsError, { ino, kind, isWritable,
   if (inode instanceof FsError) return { kind: "lost", ino, error: inode };
   if (kind === "folder") return volume.openDirectory(inode);
   inode.inKernel.pages.noteRead();
-  if (isWritable) inode.inKernel.openers.noteCachedWriter();
+  if (isWritable) {
+    inode.inKernel.openers.noteCachedWriter();
+    inode.inKernel.attributes.bounds?.noteCachedTo(inode.size);
+  }
   // The access mode is not kept, so any writable descriptor may have a mapping.
   return volume.openHandle(inode, (isWritable ? OpenFlag.O_RDWR : OpenFlag.O_RDONLY) | (isDirect ? OpenFlag.O_DIRECT : 0));
 }
 
+function restoreKernelSize({ inKernel: { attributes, pages }, size }: Inode, handed: HandedInode["kernelSize"]): void {
+  // The previous process may not have told the kernel of another mount's truncate yet.
+  if (handed === undefined) attributes.markSizeUnknown(pages.areCurrent ? size : FILE_MAX_BYTES);
+  else attributes.restoreBounds(toOffset(BigInt(handed.atLeast)), toOffset(BigInt(handed.atMost)));
+}
+
 /** Returns the inode, or the error for its handles. */
-async function find({ namespace }: Volume, { ino, kernelGeneration, isOrphan, record }: HandedInode): Promise<Inode | FsError> {
+async function find({ namespace }: Volume, { ino, kernelGeneration, kernelSize, isOrphan, record }: HandedInode): Promise<Inode | FsError> {
   const number = namespace.numberOf(ino);
   if (record !== null) {
     const { version, fileId, counters } = record;
@@ -188,8 +201,7 @@ async function find({ namespace }: Volume, { ino, kernelGeneration, isOrphan, re
     const inode = await namespace.fetch(number);
     inode.restoreLifeCycle(isOrphan ?? inode.stored.nlink === 0);
     inode.inKernel.pages.markCurrent(kernelGeneration);
-    // The previous process may not have told the kernel of another mount's truncate yet.
-    if (inode.isRegular) inode.inKernel.attributes.markSizeUnknown(inode.inKernel.pages.areCurrent ? inode.size : FILE_MAX_BYTES);
+    if (inode.isRegular) restoreKernelSize(inode, kernelSize);
     return inode;
   } catch (error) {
     if (error instanceof CorruptionError || (error instanceof FsError && error.code === "ESTALE")) return error;

@@ -36,6 +36,7 @@ import { MountError } from "./setup/mount-error.ts";
 import { mountFailure, withFusermountOutput } from "./setup/mount-failure.ts";
 import { detachAsUser, prepareMountpoint, SUBTYPE } from "./setup/mountpoint.ts";
 import { raiseReadAhead } from "./setup/tuning.ts";
+import { tracksSizes } from "./size/kernel-sizes.ts";
 import { Probe } from "./size/probe.ts";
 import { ProbePool } from "./size/probe-pool.ts";
 
@@ -89,7 +90,9 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
   const mountpoint =
     incomingHandover === null && !isPassed ? await prepareMountpoint(options.mountpoint, { nonEmpty, allowOther }) : options.mountpoint;
   logExpiredWaitsTo(log);
-  const library = await loadLibfuse();
+  using probePool = isPassed ? null : new ProbePool(mountpoint, log);
+  // The probe's first call must come before an application can lock the root, and before it could make an early unmount fail.
+  const [library] = await Promise.all([loadLibfuse(), tracksSizes(options) ? probePool?.warmUp() : null]);
   const complaints: string[] = [];
   library.onLog((level, message) => {
     complaints.push(message);
@@ -105,9 +108,10 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
   } else device.adopt(handed.device, handed.init, handed.hasNewRequests);
 
   using lister = new ListerProcess(mountpoint, log);
-  using probePool = isPassed ? null : new ProbePool(mountpoint, log);
   const probe = new Probe(probePool, log);
   const onStarted = (): void => {
+    // Most mounts never use the probe again, so its process does not stay.
+    if (tracksSizes(options)) void probe.cacheDirectory().then(() => probePool?.endIdle());
     if (handed === null) raiseReadAhead(mountpoint, log, options.readAheadBytes);
     options.onReady?.({ mountpoint, kernelCache: session.context.notifier, handable: new Handable(session) });
   };

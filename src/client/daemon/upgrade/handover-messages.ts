@@ -80,6 +80,7 @@ const filesSchema: z.ZodType<HandedFiles> = z.object({
     z.object({
       ino: z.number(),
       kernelGeneration: z.number(),
+      kernelSize: z.object({ atLeast: z.string(), atMost: z.string() }).optional(),
       isWriteLost: z.boolean(),
       isOrphan: z.boolean(),
       reserved: z.array(pair),

@@ -32,6 +32,8 @@ export class KernelAttributes implements AttributesView {
   /** Ends the state that lasts only while the file is open. */
   noteLastClose(): void {
     this.#heldTimes = null;
+    this.#hasLostSetId = false;
+    this.#bounds?.endOvershoot();
   }
 
   // ---- replies ----
@@ -115,6 +117,13 @@ export class KernelAttributes implements AttributesView {
   markSizeUnknown(atMost = this.#file.size): void {
     this.#noteForeignSize(atMost);
     for (const size of [0, atMost]) this.trackSize().include(size);
+  }
+
+  /** Takes the bounds that the mount's previous process had. */
+  restoreBounds(atLeast: Offset, atMost: Offset): void {
+    this.#bounds = new SizeBounds(atMost, true);
+    this.#noteForeignSize(atMost);
+    this.#bounds.include(atLeast);
   }
 
   /** Call it before another mount's version replaces the stored attributes. */

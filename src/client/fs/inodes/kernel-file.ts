@@ -27,6 +27,7 @@ export class KernelFile implements KernelView {
   unpin(): void {
     this.openers.countPin(-1);
     if (this.openers.count > 0) return;
+    this.openers.noteLastClose();
     this.attributes.noteLastClose();
   }
 

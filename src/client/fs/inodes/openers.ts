@@ -60,6 +60,11 @@ export class Openers implements OpenersView {
     this.#hasUncachedWriter = true;
   }
 
+  /** Ends the state that lasts only while the file is open. */
+  noteLastClose(): void {
+    this.#hasCachedWriters = this.#hasUncachedWriter = false;
+  }
+
   countPin(change: 1 | -1): void {
     this.#count += change;
   }

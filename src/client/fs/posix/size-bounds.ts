@@ -8,14 +8,23 @@ export interface ByteSpan {
   readonly end: Offset;
 }
 
+interface Overshoot {
+  readonly end: Offset;
+  /** The writing thread. */
+  readonly pid: number;
+  /** Whether a running open with O_TRUNC can reset the size before anyone has seen it. */
+  readonly mayBeReset: boolean;
+}
+
 export class SizeBounds {
   /** The kernel lacks no other mount's change of the size. It learns of this mount's own writes by itself. */
   isSettled = true;
   /** Counts the replies that have forced a size. */
   forcedReplies = 0;
+  /** The end of the last write, if that lies beyond the file's end. The kernel takes it as the size once the writer runs again. */
+  #overshoot: Overshoot | null = null;
   #atLeast: Offset;
   #atMost: Offset;
-  /** The least size that a writer can find. It includes earlier writes, which update the size before they release the inode's lock. */
   #atLeastForWriters: Offset;
   /** The end of the bytes that READs have put into the page cache. */
   #cachedTo: Offset = 0;
@@ -36,6 +45,29 @@ export class SizeBounds {
 
   get atMost(): Offset {
     return this.#atMost;
+  }
+
+  /** The least size that a writer can find. It includes earlier writes, which update the size before they release the inode's lock. */
+  get atLeastForWriters(): Offset {
+    return this.#atLeastForWriters;
+  }
+
+  get overshoot(): Overshoot | null {
+    return this.#overshoot;
+  }
+
+  noteOvershoot(overshoot: Overshoot): void {
+    this.#overshoot = overshoot;
+  }
+
+  /** Records that the last write has returned, so the kernel's size no longer changes on its account. */
+  endOvershoot(): void {
+    this.#overshoot = null;
+  }
+
+  /** Whether this size of the kernel shows that it has yet to apply the last forced size. */
+  precedesForced(size: Offset): boolean {
+    return this.#forced !== null && size > this.#forced.atMost;
   }
 
   /** The upper bound once the kernel has applied the last forced size. */
@@ -98,6 +130,7 @@ export class SizeBounds {
   noteForcedReply(size: Offset): void {
     this.include(size);
     this.forcedReplies++;
+    this.endOvershoot();
     this.#forced = { size, atMost: maxOffset(size, this.#raisingTo) };
   }
 

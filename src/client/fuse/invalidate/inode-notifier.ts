@@ -26,6 +26,8 @@ export class InodeNotifier {
   readonly #locked = new LockedPages(pageBytes());
   readonly #blocked = new Set<NotifierThread>();
   readonly #spare: NotifierThread[] = [];
+  /** By inode: ends the wait of unlessBlocked(). */
+  readonly #onBlocked = new Map<number, () => void>();
   #thread: NotifierThread;
   #timer: Timer | null = null;
   #isClosed = false;
@@ -71,6 +73,13 @@ export class InodeNotifier {
     return end;
   }
 
+  /** The result of `work`, or undefined once a notification sleeps on a page of this file. The caller holds the inode's lock. */
+  unlessBlocked<T>(ino: number, work: Promise<T>): Promise<T | undefined> {
+    const blocked = new Promise<undefined>((resolve) => this.#onBlocked.set(ino, () => resolve(undefined)));
+    this.#watch();
+    return Promise.race([work, blocked]).finally(() => this.#onBlocked.delete(ino));
+  }
+
   async #send(ino: number, generation: number, span: PageSpan | null): Promise<boolean> {
     const from = span?.start ?? null;
     const bytes = span === null || span.end >= FILE_MAX_BYTES ? 0 : span.end - span.start;
@@ -86,12 +95,19 @@ export class InodeNotifier {
   }
 
   #watch(): void {
-    if (this.#timer !== null || this.#locked.isEmpty || !this.#thread.isBusy || this.#isClosed) return;
+    if (this.#timer !== null || (this.#locked.isEmpty && this.#onBlocked.size === 0) || !this.#thread.isBusy || this.#isClosed) return;
     this.#timer = setTimeout(() => {
       this.#timer = null;
       this.#replaceIfBlocked();
+      this.#reportIfBlocked();
       this.#watch();
     }, CHECK_MS);
+  }
+
+  #reportIfBlocked(): void {
+    const { span } = this.#thread;
+    const onBlocked = span === null ? undefined : this.#onBlocked.get(span.ino);
+    if (onBlocked !== undefined && this.#thread.isBlocked) onBlocked();
   }
 
   #replaceIfBlocked(): void {

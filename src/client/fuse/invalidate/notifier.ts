@@ -137,6 +137,11 @@ export class Notifier implements KernelCache {
     await this.invalidateRange(ino, start, end);
   }
 
+  /** See InodeNotifier. */
+  unlessBlocked<T>(ino: number, work: Promise<T>): Promise<T | undefined> {
+    return this.#forInodes.unlessBlocked(ino, work);
+  }
+
   /** Applies refilled-pages.ts to a write(2) through the page cache. */
   unlessRefilled(ino: number, offset: Offset, bytes: number, writing: MaybePromise<number>): MaybePromise<number> {
     const isRefilled = (): boolean => {

@@ -7,8 +7,7 @@
  * - The kernel has evicted it, and could keep its pages anyway. A FORGET can arrive late, so it is no proof that there are none.
  */
 import { write } from "#ffi/libc/libc.ts";
-import { FUSE_FORGET, fuse_batch_forget_in, fuse_forget_one, fuse_notify_store_out, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
-import { BODY, type RequestReader } from "../wire/requests.ts";
+import { fuse_notify_store_out, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 import { putStore } from "./notifications.ts";
 
 /** Larger files are in chunks, which are rarely cached at their first open. */
@@ -37,18 +36,8 @@ export class PageStore {
     return before === 0 || (before === WAS_EVICTED && keepsCache);
   }
 
-  /** Records the inodes of a FORGET or BATCH_FORGET. */
-  forgotten(request: RequestReader): void {
-    if (request.opcode === FUSE_FORGET) {
-      this.#evicted(request.ino);
-      return;
-    }
-    const count = request.u32(BODY + fuse_batch_forget_in.count);
-    for (let i = 0; i < count; i++)
-      this.#evicted(request.inoAt(BODY + fuse_batch_forget_in.SIZE + i * fuse_forget_one.SIZE + fuse_forget_one.nodeid));
-  }
-
-  #evicted(ino: number): void {
+  /** Records that the kernel has evicted an inode. */
+  noteForgotten(ino: number): void {
     if (this.#stateOf(ino) === WAS_OPENED) this.#setState(ino, WAS_EVICTED);
   }
 

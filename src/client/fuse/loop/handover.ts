@@ -10,7 +10,7 @@ import type { FuseSession, HandedSession } from "./session.ts";
 
 /** Time limit of one drain attempt, during which applications are blocked. */
 const DRAIN_MS = 300;
-/** Requests are served between attempts, because a request in flight may depend on a queued one. */
+/** All requests are served between attempts, because a request in flight may depend on a postponed one. */
 const PAUSE_MS = 200;
 /** Enough attempts to outlast requests that wait for a node. */
 const DRAIN_TRIES = 70;
@@ -78,9 +78,10 @@ export class Handable {
    */
   async drain(isWanted: () => boolean, waiters: LockWaiters): Promise<boolean> {
     for (let tries = 0; tries < DRAIN_TRIES && !this.#session.ended && isWanted(); tries++) {
-      this.#session.isPaused = true;
+      this.#session.setIntake("draining");
       waiters.suspend();
       await pollUntil(() => this.#session.inFlight <= waiters.waiterCount, { everyMs: POLL_MS, timeoutMs: DRAIN_MS });
+      this.#session.setIntake("paused");
       if (this.#session.inFlight === waiters.waiterCount) return !this.#session.ended;
       waiters.resume();
       this.resumeServing();
@@ -96,7 +97,7 @@ export class Handable {
 
   /** Resumes reading requests. */
   resumeServing(): void {
-    this.#session.isPaused = false;
+    this.#session.setIntake("serving");
   }
 
   /** Marks the mount as handed over: this process no longer replies or unmounts. */

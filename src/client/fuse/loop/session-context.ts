@@ -15,7 +15,7 @@ import type { PassedDevice } from "../ops/passed-operations.ts";
 import { WriteAccess } from "../ops/write-access.ts";
 import { BackingTable } from "../passthrough/backing-table.ts";
 import { IoModes } from "../passthrough/io-modes.ts";
-import { KernelSizes } from "../size/kernel-sizes.ts";
+import { KernelSizes, tracksSizes } from "../size/kernel-sizes.ts";
 import type { Probe } from "../size/probe.ts";
 import { Rollbacks } from "../size/rollback.ts";
 import { timeout } from "../wire/attributes.ts";
@@ -103,7 +103,7 @@ export class SessionContext implements OperationContext {
     const namesKeptMs = 1000 * Math.max(settings.entryTimeoutSec, settings.negativeTimeoutSec);
     const leasesAttributes = !isImmutable && needsLease(replySettings.attrTimeout);
     this.notifier = new Notifier({ fd, nodeIds, request: this.request, immutable, namesKeptMs, leasesAttributes }, settings.log);
-    this.sizes = new KernelSizes({ vfs, notifier: this.notifier, probe }, writebackCache || isImmutable);
+    this.sizes = new KernelSizes({ vfs, notifier: this.notifier, probe }, !tracksSizes(settings));
     this.names = this.notifier.names;
     this.pages = this.notifier.pages;
     this.pageStore = !isAdopted && !writebackCache && device.kernel.has("zeroingStore") ? new PageStore(fd) : null;

@@ -5,7 +5,9 @@ import { EAGAIN, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
 import { read } from "#ffi/libc/libc.ts";
 import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, fuse_interrupt_in } from "#ffi/libfuse3/kernel.ts";
 import type { HandedModes } from "../passthrough/io-modes.ts";
+import { ProbeRequests } from "../size/probe-requests.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
+import { mayBlockOthers } from "./blocking-requests.ts";
 import type { FuseDevice } from "./device.ts";
 import { Dispatcher } from "./dispatcher.ts";
 import type { RequestSource } from "./reactor.ts";
@@ -24,11 +26,18 @@ export interface HandedSession {
   readonly modes: HandedModes | null;
   /** See NodeIdTable. */
   readonly moved: readonly (readonly [ino: number, generation: number])[];
-  /** Raw blocked lock requests, in base64. The kernel accepts the reply from any process that has the device. */
+  /** Raw blocked lock requests and postponed requests, in base64. The kernel accepts a reply from any process that has the device. */
   readonly waiting: readonly string[];
   /** KnownInodes of an immutable mount, in base64. Absent after a crash, which leaves them in the notes. */
   readonly knownInodes?: string | undefined;
 }
+
+/**
+ *   serving    every request is handled
+ *   draining   a handover waits for the requests in flight. Only those that they may depend on are handled.
+ *   paused     requests stay queued in the kernel
+ */
+type Intake = "serving" | "draining" | "paused";
 
 export interface SessionParts extends ContextParts {
   /** Called after the reply to the kernel's INIT. */
@@ -47,10 +56,11 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   readonly #request: RequestReader;
   readonly #responder: Responder;
   readonly #dispatcher: Dispatcher;
-  /** Requests that the previous process had read: handled before any from the device. */
-  #inherited: Uint8Array[] = [];
+  readonly #probeRequests: ProbeRequests;
+  /** Requests that were read during a handover, by this process or the previous one. They are handled before any from the device. */
+  #postponed: Uint8Array[] = [];
   #ended = false;
-  #isPaused = false;
+  #intake: Intake = "serving";
 
   constructor(parts: SessionParts, settings: SessionSettings) {
     const { watch = new RequestWatch() } = settings;
@@ -62,6 +72,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     this.#request = this.context.request;
     this.#dispatcher = new Dispatcher(this.context, watch, settings);
     this.#responder = this.#dispatcher.responder;
+    this.#probeRequests = new ProbeRequests(parts.probe, this.context.writer, this.context.replies);
   }
 
   /** Restores the state of the process whose device was adopted. */
@@ -75,14 +86,14 @@ export class FuseSession implements RequestSource, AsyncDisposable {
       .catch((err: unknown) =>
         this.#settings.log.warn({ err }, "cannot list the mount's root; a cache wipe may leave names in the kernel"),
       );
-    this.#inherited = waiting.map((request) => Buffer.from(request, "base64"));
+    this.#postponed = waiting.map((request) => Buffer.from(request, "base64"));
     if (modes !== null) context.modes?.adopt(modes, fileAt);
   }
 
   /** Exports the state for a handover. Only blocked lock requests may be in flight. */
   handOver(): HandedSession {
     const { modes, nodeIds, immutable } = this.context;
-    const waiting = Array.from(this.#dispatcher.lockWaits.values(), (request) => request.toBase64());
+    const waiting = [...this.#dispatcher.lockWaits.values(), ...this.#postponed].map((request) => request.toBase64());
     const knownInodes = immutable?.inodes.bytes.toBase64();
     const { init, hasNewRequests } = this.device;
     return { init, hasNewRequests, modes: modes?.describe() ?? null, moved: nodeIds.moved, waiting, knownInodes };
@@ -92,7 +103,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     const { workerReplies } = this.#responder;
     // The request loop no longer collects them.
     if (this.#ended) workerReplies?.collect();
-    const count = this.#dispatcher.inFlight + (workerReplies?.pendingCount ?? 0);
+    const count = this.#dispatcher.inFlight + this.#probeRequests.inFlight + (workerReplies?.pendingCount ?? 0);
     return this.isHandedOver ? count - this.#dispatcher.lockWaits.size : count;
   }
 
@@ -107,23 +118,24 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     this.onStateChange();
   }
 
-  /** Requests stay queued in the kernel during a handover. */
+  /** Whether requests stay queued in the kernel. A request in flight can depend on a queued one only through the probe or the notifier. */
   get isPaused(): boolean {
-    return this.#isPaused;
+    if (this.#intake !== "draining") return this.#intake === "paused";
+    return !this.context.probe.isBusy && this.context.notifier.currentSpan === null;
   }
 
-  set isPaused(isPaused: boolean) {
-    this.#isPaused = isPaused;
+  setIntake(intake: Intake): void {
+    this.#intake = intake;
     this.onStateChange();
   }
 
   handleOne(): boolean {
     this.#responder.workerReplies?.collect();
-    if (this.#ended || this.#isPaused) return false;
+    if (this.#ended || this.isPaused) return false;
     const memory = this.#request.memory;
-    const inherited = this.#inherited.shift();
-    if (inherited !== undefined) memory.bytes.set(inherited);
-    const length = inherited?.length ?? read(this.fd, memory.address, memory.length);
+    const postponed = this.#intake === "serving" ? this.#postponed.shift() : undefined;
+    if (postponed !== undefined) memory.bytes.set(postponed);
+    const length = postponed?.length ?? read(this.fd, memory.address, memory.length);
     if (length > 0) {
       this.#handle(length);
       return true;
@@ -153,17 +165,27 @@ export class FuseSession implements RequestSource, AsyncDisposable {
       case FUSE_BATCH_FORGET:
         // They consume request ids, and the next process may have to guess the id of a request that this one read.
         this.#settings.notes?.begun(request.unique, 0);
-        this.context.pageStore?.forgotten(request);
+        for (const ino of request.forgottenInos()) {
+          this.context.pageStore?.noteForgotten(ino);
+          this.#probeRequests.noteForgotten(ino);
+        }
         return;
       case FUSE_INTERRUPT:
-        this.#dispatcher.interrupt(request.requestAt(BODY + fuse_interrupt_in.unique));
+        if (this.#intake === "draining") this.#postpone();
+        else this.#dispatcher.interrupt(request.requestAt(BODY + fuse_interrupt_in.unique));
         return;
       case FUSE_INIT:
         this.#start(length);
         return;
       default:
-        this.#dispatcher.dispatch();
+        if (this.#probeRequests.handle(request)) this.#settings.notes?.begun(request.unique, 0);
+        else if (this.#intake === "draining" && !mayBlockOthers(request)) this.#postpone();
+        else this.#dispatcher.dispatch();
     }
+  }
+
+  #postpone(): void {
+    this.#postponed.push(new Uint8Array(this.#request.data(0, this.#request.length)));
   }
 
   #start(length: number): void {
@@ -178,6 +200,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     this.#ended = true;
     await this.context.notifier.close();
     this.#dispatcher.close();
+    this.#probeRequests.close();
     this.#responder.workerReplies?.close();
     // The next process uses the backing ids.
     if (!this.isHandedOver) this.context.modes?.close();

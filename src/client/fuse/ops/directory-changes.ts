@@ -9,8 +9,6 @@ export interface NamedAttr {
   readonly directory: number;
   readonly name: Name;
   readonly attr: Attr | null;
-  /** The name is the probe's (../size/probe.ts), so the kernel must not trust it again. */
-  readonly isAlias?: boolean;
 }
 
 /** Whether the kernel may cache a dentry. Call it in the same tick as the reply. */

@@ -9,7 +9,6 @@ import type { PageStore } from "../invalidate/page-store.ts";
 import type { Lookahead } from "../lookahead/lookahead.ts";
 import type { IoModes } from "../passthrough/io-modes.ts";
 import type { KernelSizes } from "../size/kernel-sizes.ts";
-import type { Probe } from "../size/probe.ts";
 import type { Rollbacks } from "../size/rollback.ts";
 import type { Replies } from "../wire/replies.ts";
 import type { RequestCaller, RequestReader } from "../wire/requests.ts";
@@ -38,7 +37,6 @@ export interface OperationContext {
   readonly pages: PageCache;
   readonly pageSettings: PageCacheSettings;
   readonly sizes: KernelSizes;
-  readonly probe: Probe;
   readonly rollbacks: Rollbacks;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */
   readonly pageStore: PageStore | null;

@@ -6,7 +6,6 @@
 import { LINEAGE_XATTR } from "#client/control/lineage.ts";
 import { REPORT_XATTR } from "#client/control/mount-report.ts";
 import { ACCESS_ACL } from "#client/fs/posix/acl.ts";
-import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   after,
@@ -69,8 +68,8 @@ type EmptyCall = (context: OperationContext) => MaybePromise<void>;
 type Reply<T> = TypedOperation<T>["reply"];
 
 const replyOk: Reply<void> = ({ replies }, req) => replies.ok(req);
-const replyEntry: Reply<NamedAttr> = (context, req, { directory, name, attr, isAlias = false }) =>
-  context.replies.entry(req, attr, !isAlias && mayKeepName(context, directory, name, attr));
+const replyEntry: Reply<NamedAttr> = (context, req, { directory, name, attr }) =>
+  context.replies.entry(req, attr, mayKeepName(context, directory, name, attr));
 const replyAttr: Reply<Attr> = ({ replies }, req, attr) => replies.attr(req, attr);
 const replyXattr: Reply<XattrReply> = ({ replies }, req, response) =>
   typeof response === "number" ? replies.size(req, response) : replies.bytes(req, response);
@@ -187,10 +186,7 @@ function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePro
 }
 
 function removexattr(context: OperationContext): MaybePromise<void> {
-  const { vfs, request, caller, hasAcls, probe } = context;
-  const probing = probe.senderOf(request);
-  // The probe only wants the inode's lock. After an error, inotify reports no change.
-  if (probing !== undefined) return after(probing.whileLocked?.(), () => Promise.reject(new FsError("ENODATA")));
+  const { vfs, request, caller, hasAcls } = context;
   return changing(
     context,
     [request.ino],
@@ -202,12 +198,10 @@ function removexattr(context: OperationContext): MaybePromise<void> {
 export const OPERATIONS: readonly Operation[] = [
   operation<NamedAttr>({
     name: "lookup",
-    call: ({ vfs, request, names, pages, lookahead, sizes, probe }) => {
+    call: ({ vfs, request, names, pages, lookahead, sizes }) => {
       const directory = request.ino;
       const { pid } = request;
       const name = request.lastName(BODY);
-      const probing = probe.senderOf(request);
-      if (probing !== undefined) return after(probing.lookup(), (attr) => ({ directory, name, attr, isAlias: true }));
       return after(vfs.lookup(directory, name, pid), (attr): MaybePromise<NamedAttr> => {
         if (attr === null) return { directory, name, attr };
         lookahead?.found(directory);

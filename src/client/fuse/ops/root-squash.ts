@@ -38,7 +38,7 @@ export class RootSquash {
 
   /** Checks the current request, which root has sent. @throws FsError EACCES, EPERM */
   check(operation: Operation["name"], context: OperationContext): MaybePromise<void> {
-    if (this.#anonymous.uid === 0 || context.probe.senderOf(context.request) !== undefined) return;
+    if (this.#anonymous.uid === 0) return;
     const { request } = context;
     const { ino } = request;
     // Unmounting opens the mount's root to sync it, so only its listing is refused.

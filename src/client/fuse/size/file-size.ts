@@ -1,18 +1,20 @@
 /** Applies the rules of kernel-sizes.ts to the requests of one file. */
 import type { KernelView } from "#client/fs/posix/kernel-view.ts";
-import { addOffset, FILE_MAX_BYTES, maxOffset, minOffset } from "#client/fs/posix/offsets.ts";
+import { addOffset, FILE_MAX_BYTES, minOffset } from "#client/fs/posix/offsets.ts";
 import { type Attr, after, copyAttr, type Offset, type ReadResult, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import { withTimeout } from "#common/async/timeout.ts";
 import { countingExpiry } from "#common/metrics/expired-waits.ts";
 import { type SyscallKind, syscallOf } from "#common/process/system/current-syscall.ts";
 import { bytesOf } from "../wire/replies.ts";
-import { Resizer, type ResizerTools, STALLED_MS, withSize } from "./resizer.ts";
+import { Resizer, type ResizerTools, UNCERTAIN_MS, withSize } from "./resizer.ts";
 
-/** A request waits this long for an invalidation or a cut that it may itself be blocking, with a locked page or suspended writeback. */
-const SELF_BLOCKED_MS = 250;
 /** A READ needs a further round only if yet another truncate overtakes it. Writes wait meanwhile, so the rounds must end. */
 const READ_ROUNDS_MAX = 16;
+
+/** The attributes for a reply that must carry this size. */
+export function resized(attr: Attr, size: Offset): Attr {
+  return size === attr.size ? attr : withSize(attr, size);
+}
 
 export class FileSize {
   readonly #view: KernelView;
@@ -46,7 +48,10 @@ export class FileSize {
 
   /** Records a request of this thread, which shows that its previous call has returned. */
   noteRequestOf(pid: number): void {
-    if (pid !== UNSEEN_PID && this.#forcedBy?.pid === pid) this.#confirmForced();
+    if (pid === UNSEEN_PID) return;
+    const { bounds } = this.#view.attributes;
+    if (this.#forcedBy?.pid === pid) this.#confirmForced();
+    if (bounds?.overshoot?.pid === pid) bounds.endOvershoot();
   }
 
   #confirmForced(): void {
@@ -57,24 +62,46 @@ export class FileSize {
   /** Wraps the result of a request during which the kernel holds the inode's lock. */
   whileLocked<T>(pid: number, result: MaybePromise<T>): MaybePromise<T> {
     const { lock } = this.#resizer;
+    this.#enterLock(pid);
+    return result instanceof Promise ? result.finally(() => lock.leave()) : after(lock.leave(), () => result);
+  }
+
+  #enterLock(pid: number): void {
     if (this.#forcedBy?.excludesWriters === true) this.#confirmForced();
     else this.noteRequestOf(pid);
-    this.#resizer.overshoot = null;
-    lock.enter();
-    return result instanceof Promise ? result.finally(() => lock.leave()) : after(lock.leave(), () => result);
+    this.#view.attributes.bounds?.endOvershoot();
+    this.#resizer.lock.enter();
   }
 
   // ---- rules 1 and 2 ----
 
-  /** Gives the kernel the file's size, and resolves to that size. */
-  async align(callersSyscall: () => Promise<SyscallKind>): Promise<Offset> {
-    const view = this.#view;
+  /** Gives the kernel the file's size, before a reply that carries none. */
+  async align(): Promise<void> {
+    await this.#lower();
+    await this.#raise(async () => "inspection");
+  }
+
+  /** Gives the kernel the file's size before the reply to this thread's GETATTR, and resolves to that size. */
+  async #alignFor(pid: number): Promise<Offset> {
+    // A raise would make the kernel ignore the reply, which is the last chance to lower the size.
+    if (!(await this.#lower()) && !this.#tools.probe.isUsable) return this.#view.shown.size;
+    return await this.#raise(() => syscallOf(pid));
+  }
+
+  /** Resolves to whether the kernel's size is known to be no larger than the file's. */
+  async #lower(): Promise<boolean> {
+    return !this.#mayBeTooLarge || (await this.#holdingWrites(this.#resizer.lower()));
+  }
+
+  async #raise(callersSyscall: () => Promise<SyscallKind>): Promise<Offset> {
+    const { attributes, openers, pages } = this.#view;
     const resizer = this.#resizer;
-    // A raise would make the kernel ignore the caller's reply, which is the last chance to lower the size.
-    if (this.#mayBeTooLarge && !(await this.#holdingWrites(resizer.lower())) && !this.#tools.probe.isUsable) return view.shown.size;
-    if (!this.#mayBeTooSmall) return view.shown.size;
+    if (!this.#mayBeTooSmall) return this.#view.shown.size;
     await resizer.lastCut;
-    if (!view.openers.hasCachedWriters || !view.pages.wasRead) return await resizer.raise(!view.openers.hasCachedWriters);
+    if (!openers.hasCachedWriters || !pages.wasRead) return await resizer.raise(!openers.hasCachedWriters);
+    // After this mount's own extension, no writer can find a smaller size.
+    const { size } = this.#view.shown;
+    if (attributes.trackSize().atLeastForWriters >= size) return await resizer.raise(false, size);
     return await resizer.lock.whileHeld(callersSyscall, (isHeld) => resizer.raise(isHeld));
   }
 
@@ -87,7 +114,7 @@ export class FileSize {
     if (hasNewAccess) this.#view.attributes.noteAccess(seen);
     // Aligning makes the kernel ignore the reply, and it would check permissions against the former mode.
     if (!this.mayDiffer || (hasNewAccess && !this.#tools.probe.isUsable)) return this.currentReply(seen);
-    return this.align(() => syscallOf(pid)).then(async (size) => {
+    return this.#alignFor(pid).then(async (size) => {
       if (hasNewAccess) await this.#resizer.refreshAttributes(seen);
       return size === this.#view.shown.size ? this.currentReply(seen) : withSize(seen, size);
     });
@@ -151,19 +178,23 @@ export class FileSize {
   // ---- rule 4 ----
 
   /** Call it before the reply to a write or a copy, after which the kernel's size is at least `end`. */
-  beforeWriteReply(end: Offset): MaybePromise<void> {
+  beforeWriteReply(pid: number, end: Offset): MaybePromise<void> {
     const { bounds } = this.#view.attributes;
     if (bounds === null) return;
     const needsWait = this.#lowerings.size > 0 || this.#resizer.lastCut !== null;
-    if (needsWait || end > this.#view.shown.size || end > (bounds.cachedBeyondEnd?.start ?? end)) return this.#prepareWriteReply(end);
+    if (needsWait || end > this.#view.shown.size || end > (bounds.cachedBeyondEnd?.start ?? end)) return this.#prepareWriteReply(pid, end);
     bounds.noteWriteReply(end);
   }
 
-  async #prepareWriteReply(end: Offset): Promise<void> {
+  async #prepareWriteReply(pid: number, end: Offset): Promise<void> {
     const resizer = this.#resizer;
-    while (this.#lowerings.size > 0) await Promise.allSettled(this.#lowerings);
+    // The cut may wait for a READ, and the READ for a turn of the resizer. So the write takes its own turn only afterwards.
+    for (let awaited: unknown = null; this.#lowerings.size > 0 || (resizer.lastCut ?? awaited) !== awaited; ) {
+      await Promise.allSettled(this.#lowerings);
+      awaited = resizer.lastCut;
+      if (resizer.lastCut !== null) await countingExpiry("write_during_cut", resizer.lastCut, UNCERTAIN_MS);
+    }
     await resizer.inTurn(async () => {
-      if (resizer.lastCut !== null) await countingExpiry("write_during_cut", resizer.lastCut, SELF_BLOCKED_MS);
       const bounds = this.#view.attributes.trackSize();
       await resizer.dropBeyondEnd();
       bounds.noteWriteReply(end);
@@ -171,33 +202,46 @@ export class FileSize {
       if (end <= size) return;
       // The kernel is about to extend the file over the zeros that pad its last page.
       await this.#tools.notifier.invalidateRange(ino, size, FILE_MAX_BYTES);
-      // A running open with O_TRUNC can reset the size before the probe has seen this one.
-      const waitMs = this.#forcedBy?.excludesWriters === false ? SELF_BLOCKED_MS : STALLED_MS;
-      resizer.overshoot = { end, expectedUntilMs: performance.now() + waitMs };
+      bounds.noteOvershoot({ end, pid, mayBeReset: this.#forcedBy?.excludesWriters === false });
     });
   }
 
-  /** Call it before the reply to a SETATTR or FALLOCATE, which hold the inode's lock. Resolves to the size that the reply may carry. */
-  async beforeResizeReply(isTruncate: boolean): Promise<Offset> {
-    const view = this.#view;
-    if (!this.#mayBeTooSmall) return view.shown.size;
-    if (isTruncate) await this.#noteZeroedByTruncate();
-    const raising = Promise.resolve(this.#resizer.lastCut).then(() => this.#resizer.raise(true));
-    if (!isTruncate) return minOffset(await raising, view.shown.size);
-    return minOffset(await withTimeout(raising, SELF_BLOCKED_MS, () => view.shown.size), view.shown.size);
+  /** Call it before the reply to a FALLOCATE or to a SETATTR without a size. Resolves to the size that the reply may carry. */
+  async raiseWhileLocked(): Promise<Offset> {
+    if (!this.#mayBeTooSmall || this.#view.openers.count === 0) return this.#view.shown.size;
+    await this.#resizer.lastCut;
+    return minOffset(await this.#resizer.raise(true), this.#view.shown.size);
   }
 
-  /**
-   * A truncate suspends writeback, so a dirty page cannot be dropped before the reply. The kernel then zeroes other mounts' bytes in it, from
-   * its own size on. A lower bound of that size is not enough, because the zeros below the size are a mapping's stores.
-   */
-  async #noteZeroedByTruncate(): Promise<void> {
+  // ---- truncates ----
+
+  /** Wraps the change of a truncate, as whileLocked() and raiseWhileLocked() do for other requests. Resolves to its reply's attributes. */
+  async truncate(pid: number, changing: MaybePromise<Attr>): Promise<Attr> {
     const view = this.#view;
-    const bounds = view.attributes.trackSize();
-    const cached = bounds.cachedBeyondEnd;
-    if (cached === null || !view.attributes.hasChangedElsewhere || !view.openers.mayDirtyPages) return;
-    const start = (await this.#resizer.observe()) ?? maxOffset(cached.start, bounds.atLeast);
-    view.pages.noteZeroedByKernel({ start, end: maxOffset(cached.end, bounds.cachedBeyondEnd?.end ?? 0) });
+    this.#enterLock(pid);
+    const attr = await Promise.resolve(changing).finally(() => this.#unlessPageIsDirty(this.#resizer.lock.leave()));
+    const { bounds } = view.attributes;
+    // Beyond a settled size, the kernel zeroes only bytes that are zeros anyway.
+    if (bounds === null || bounds.isSettled || !this.#mayBeTooSmall) return resized(attr, view.shown.size);
+    const size = await this.#unlessPageIsDirty(this.#raiseForTruncate());
+    // The kernel will zero other mounts' bytes in the dirty page, from its own size on. Any zeros below that are a mapping's stores.
+    if (size === undefined) view.pages.noteZeroedByKernel({ start: bounds.atMost, end: view.shown.size });
+    return resized(attr, minOffset(size ?? FILE_MAX_BYTES, view.shown.size));
+  }
+
+  async #raiseForTruncate(): Promise<Offset> {
+    const { openers, shown } = this.#view;
+    if (openers.mayDirtyPages) {
+      // A running cut would wait for a dirty page unnoticed. This invalidation of the same pages shows whether there is one.
+      if (this.#resizer.lastCut !== null) await this.#tools.notifier.invalidateRange(shown.ino, 0, FILE_MAX_BYTES);
+      await this.#resizer.raiseToBound();
+    }
+    return await this.raiseWhileLocked();
+  }
+
+  /** A truncate suspends writeback, so no dirty page can be dropped before its reply. undefined: `work` may be waiting for that. */
+  #unlessPageIsDirty<T>(work: Promise<T> | undefined): Promise<T | undefined> | undefined {
+    return work !== undefined && this.#view.openers.mayDirtyPages ? this.#tools.notifier.unlessBlocked(this.#view.shown.ino, work) : work;
   }
 
   /** Wraps the result of a truncate, up to its reply. */
@@ -217,6 +261,5 @@ export class FileSize {
     bounds.noteForcedReply(size);
     bounds.isSettled &&= excludesWriters && size === this.#view.shown.size;
     this.#forcedBy = { pid, excludesWriters };
-    this.#resizer.overshoot = null;
   }
 }

@@ -44,15 +44,19 @@ import type { KernelView } from "#client/fs/posix/kernel-view.ts";
 import { addOffset, minOffset } from "#client/fs/posix/offsets.ts";
 import { type Attr, after, type Caller, type Offset, type ReadResult } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import { FileSize } from "./file-size.ts";
+import { FileSize, resized } from "./file-size.ts";
 import { type ResizerTools, withSize } from "./resizer.ts";
+
+/** Whether the rules apply. They do not if no file changes, or if the kernel takes no size from the mount (writeback_cache). */
+export function tracksSizes({ isImmutable = false, writebackCache = false }: { isImmutable?: boolean; writebackCache?: boolean }): boolean {
+  return !isImmutable && !writebackCache;
+}
 
 export class KernelSizes {
   readonly #tools: ResizerTools;
   readonly #isOff: boolean;
   readonly #files = new WeakMap<KernelView, FileSize>();
 
-  /** `isOff`: no rule applies, because no file changes, or because the kernel takes no size from the mount (writeback_cache). */
   constructor(tools: ResizerTools, isOff: boolean) {
     this.#tools = tools;
     this.#isOff = isOff;
@@ -77,7 +81,7 @@ export class KernelSizes {
     return this.#tracked(attr.ino)?.attributesFor(pid, attr, isForIo) ?? attr;
   }
 
-  /** The attributes for the reply to a LOOKUP. It may hold the directory's lock, which the probe needs, so the kernel is made to ignore them. */
+  /** The attributes for the reply to a LOOKUP. It may hold its directory's lock, so it leaves the size to the next GETATTR. */
   lookupReply(attr: Attr): MaybePromise<Attr> {
     const file = this.#tracked(attr.ino);
     if (file === null) return attr;
@@ -92,13 +96,14 @@ export class KernelSizes {
     if (view?.attributes.bounds == null) return attr;
     const size = view.pages.wasRead && view.openers.count > 0 ? minOffset(view.attributes.bounds.atMost, attr.size) : attr.size;
     view.attributes.bounds.include(size);
-    return size === attr.size ? attr : withSize(attr, size);
+    view.attributes.bounds.endOvershoot();
+    return resized(attr, size);
   }
 
   /** Gives the kernel the file's size before the reply to an open or a lock. That has had its effect, so a failure is left to the next call. */
   align(ino: number): MaybePromise<unknown> {
     const file = this.#tracked(ino);
-    return file?.mayDiffer === true ? file.align(async () => "inspection").catch(() => undefined) : undefined;
+    return file?.mayDiffer === true ? file.align().catch(() => undefined) : undefined;
   }
 
   /** Call it before the reply to an open whose descriptor writes through the page cache. */
@@ -137,7 +142,7 @@ export class KernelSizes {
     if (view.attributes.bounds === null && typeof written === "number") return written;
     const file = this.#fileOf(view);
     return after(file.whileLocked(pid, written), (bytes) =>
-      bytes === 0 ? 0 : after(file.beforeWriteReply(addOffset(offset, bytes)), () => bytes),
+      bytes === 0 ? 0 : after(file.beforeWriteReply(pid, addOffset(offset, bytes)), () => bytes),
     );
   }
 
@@ -155,8 +160,8 @@ export class KernelSizes {
     if (view === null) return void (await done);
     const file = this.#fileOf(view);
     await file.whileLocked(pid, done);
-    await file.beforeResizeReply(false);
-    await file.beforeWriteReply(end);
+    await file.raiseWhileLocked();
+    await file.beforeWriteReply(pid, end);
   }
 
   /** Runs a SETATTR. `size`: that of a truncate. */
@@ -166,10 +171,12 @@ export class KernelSizes {
     if (size !== undefined && size < view.shown.size) view.attributes.trackSize();
     const file = this.#fileOf(view);
     const reply = async (changing: MaybePromise<Attr>): Promise<Attr> => {
-      const attr = await file.whileLocked(pid, changing);
-      const replySize = view.openers.count > 0 ? await file.beforeResizeReply(size !== undefined) : view.shown.size;
-      file.noteForcedReply(pid, replySize, true);
-      return replySize === attr.size ? attr : withSize(attr, replySize);
+      const attr =
+        size === undefined
+          ? resized(await file.whileLocked(pid, changing), await file.raiseWhileLocked())
+          : await file.truncate(pid, changing);
+      file.noteForcedReply(pid, attr.size, true);
+      return attr;
     };
     return size === undefined ? reply(change()) : file.whileTruncating(reply(change()));
   }

@@ -9,10 +9,16 @@ import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 const IDLE_MS = 60_000;
 /** Each takes about 10 MiB, and one file keeps at most three busy. */
 const PROCESSES_MAX = 12;
+/** The holder of a lock may be waiting for a stat call, so lock calls must leave some processes free. */
+const LOCK_CALLS_MAX = PROCESSES_MAX / 2;
+
+export type ProbeCall = "stat" | "lock" | "ping";
 
 interface Job {
-  readonly message: string;
-  readonly resolve: (result: bigint | null) => void;
+  readonly call: ProbeCall;
+  /** The file's path below the mountpoint. */
+  readonly path: string;
+  readonly resolve: (results: bigint[] | null) => void;
 }
 
 interface Child {
@@ -34,24 +40,41 @@ export class ProbePool implements Disposable {
     this.#log = log;
   }
 
-  /** Resolves to the call's result, or to null if no process could make it. */
-  call(call: "size" | "lock", name: string): Promise<bigint | null> {
+  /** Resolves to the call's results, or to null if no process could make it. */
+  call(call: ProbeCall, path: string): Promise<bigint[] | null> {
     if (this.#isClosed) return Promise.resolve(null);
     return new Promise((resolve) => {
-      this.#queue.push({ message: `${call} ${name}`, resolve });
+      this.#queue.push({ call, path, resolve });
       this.#assignJobs();
     });
   }
 
+  /** Starts a process ahead of the first call. Resolves when it is ready, or has failed. */
+  async warmUp(): Promise<void> {
+    await this.call("ping", "");
+  }
+
+  /** Ends the processes that have no call. */
+  endIdle(): void {
+    for (const child of this.#children) if (child.state === "idle") this.#remove(child);
+  }
+
+  /** The position in the queue of the first job that may run now, or -1. */
+  #nextJob(): number {
+    const locking = [...this.#children].filter(({ state }) => typeof state === "object" && state.call === "lock");
+    return this.#queue.findIndex(({ call }) => call !== "lock" || locking.length < LOCK_CALLS_MAX);
+  }
+
   #assignJobs(): void {
     for (const child of this.#children) {
-      const job = child.state === "idle" ? this.#queue.shift() : undefined;
+      const next = child.state === "idle" ? this.#nextJob() : -1;
+      const [job] = next < 0 ? [] : this.#queue.splice(next, 1);
       if (job === undefined) continue;
       child.state = job;
-      write(child.socket, Buffer.from(job.message));
+      write(child.socket, Buffer.from(`${job.call} ${job.path}`));
     }
     const isStarting = this.#children.values().some(({ state }) => state === "starting");
-    if (this.#queue.length === 0 || isStarting || this.#children.size >= PROCESSES_MAX) return;
+    if (this.#nextJob() < 0 || isStarting || this.#children.size >= PROCESSES_MAX) return;
     try {
       this.#start();
     } catch (err) {
@@ -75,7 +98,7 @@ export class ProbePool implements Disposable {
       const child: Child = { socket, idleTimer, state: "starting" };
       this.#children.add(child);
       createInterface(Readable.from(spawned.stdout))
-        .on("line", (line) => this.#finishJob(child, BigInt(line)))
+        .on("line", (line) => this.#finishJob(child, line.split(" ").map(BigInt)))
         .on("close", () => this.#remove(child));
     } catch (error) {
       close(socket);
@@ -85,8 +108,8 @@ export class ProbePool implements Disposable {
     }
   }
 
-  #finishJob(child: Child, result: bigint): void {
-    if (typeof child.state === "object") child.state.resolve(result);
+  #finishJob(child: Child, results: bigint[]): void {
+    if (typeof child.state === "object") child.state.resolve(results);
     child.state = "idle";
     child.idleTimer.refresh();
     this.#assignJobs();

@@ -1,12 +1,13 @@
 /**
  * The body of `kiseki mount-probe`, which makes one system call on the mount at a time (probe.ts). Each message on its standard input is
- * "size NAME" or "lock NAME", and gets one line of output: the result, or -errno. The first line says that it has started.
+ * "stat PATH", "lock PATH" or "ping", and gets one line of output: the results, or -errno. The first line says that it has started.
  *
  * It is a process of its own: a thread that waits for its own mount cannot be killed, and would keep a crashed mount process from exiting.
  */
 import { writeSync } from "node:fs";
+import { basename } from "node:path";
 import { POLLIN } from "#ffi/libc/constants.ts";
-import { cachedSize, removeAttribute } from "#ffi/libc/directories.ts";
+import { cachedAttributes, removeAttribute } from "#ffi/libc/directories.ts";
 import { poll, read } from "#ffi/libc/libc.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { pollfd } from "#ffi/libfuse3/layout.ts";
@@ -14,7 +15,7 @@ import { pollfd } from "#ffi/libfuse3/layout.ts";
 const STDIN = 0;
 const STDOUT = 1;
 const FOREVER = -1;
-const MESSAGE_MAX_BYTES = 256;
+const MESSAGE_MAX_BYTES = 1024;
 
 /** Returns at the end of the input. */
 export function runProbe(mountpoint: string): void {
@@ -29,6 +30,7 @@ export function runProbe(mountpoint: string): void {
     if (length <= 0) return;
     const [call, name = ""] = message.bytes.toString("latin1", 0, length).split(" ");
     const path = `${mountpoint}/${name}`;
-    writeSync(STDOUT, `${call === "size" ? cachedSize(path) : removeAttribute(path, name)}\n`);
+    const results = call === "stat" ? cachedAttributes(path) : [call === "lock" ? removeAttribute(path, basename(path)) : 0];
+    writeSync(STDOUT, `${results.join(" ")}\n`);
   }
 }

@@ -1,16 +1,37 @@
 /**
- * System calls on a file of this mount, for three things that no FUSE notification does: reading the kernel's size of the file, lowering
- * it, and taking the inode's lock.
+ * System calls on a file of this mount, for what no FUSE notification does: reading the kernel's attributes of the file, lowering its size,
+ * and taking the inode's lock. Only the results of reads depend on the probe. Stored bytes never do.
  *
- * The calls name the file by an alias in the mount's root, so they need neither its path nor a capability. An alias contains a secret, and
- * exists only while its call runs. No listing shows it.
+ * The calls name the file by an alias in a hidden directory, so they need neither its path nor a capability. An alias contains a secret,
+ * and exists only while its call runs. probe-requests.ts replies to the calls, without the node, and also during a handover.
+ *
+ * Requests wait for these calls, so a call must not wait for a kernel lock whose holder waits for such a request. These are all its locks:
+ *
+ *   lock                    taken by               why its holder does not wait for the probe
+ *   the hidden directory    an alias's lookup      Lookups share it. Every other request in that directory fails at once.
+ *   the mount's root        the lookup of the      A rename holds it while it waits for a file's lock. So cacheDirectory() does this lookup
+ *                           hidden directory       ahead of time, when no request waits for it, and the name never expires.
+ *   the file (i_rwsem)      lock()                 A holder lends the lock with its request (inode-lock.ts). A holder may wait for stat(),
+ *                                                  which does not take this lock and has processes reserved (probe-pool.ts).
+ *   the file's pages        a stat() that lowers   A READ waits for a second stat() instead (resizer.ts). A truncate, which keeps dirty
+ *                           the size               pages from being dropped, stops waiting when it meets one (file-size.ts).
+ *
+ * Three cases cannot be excluded, and are bounded by the timers in docs/internals/TIMERS.md: a holder of the file's lock that cannot be
+ * traced, a write that has locked a page, and a rename in the moment between the kernel's eviction of the hidden directory and its next
+ * lookup. An open descriptor would prevent that eviction, but also every unmount.
  */
+import type { Access } from "#client/fs/posix/kernel-view.ts";
+import { toOffset } from "#client/fs/posix/offsets.ts";
 import type { Attr, Name, Offset } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Logger } from "#common/log.ts";
-import { FUSE_LOOKUP, FUSE_REMOVEXATTR } from "#ffi/libfuse3/kernel.ts";
-import { BODY, type RequestReader } from "../wire/requests.ts";
-import type { ProbePool } from "./probe-pool.ts";
+import { NAME_MAX_BYTES } from "../wire/requests.ts";
+import type { ProbeCall, ProbePool } from "./probe-pool.ts";
+
+/** The hidden directory's name is too long for a stored file. It is the same for the mount's next process, which finds it cached. */
+export const PROBE_DIRECTORY: Name = ".kiseki-probe".padEnd(NAME_MAX_BYTES + 1, "-");
+/** An alias also serves as the name of an extended attribute. The kernel checks no permission for those that begin with "system.". */
+export const ALIAS_PREFIX = "system.kiseki-alias-";
 
 /** How the mount replies to the requests of one call. */
 export interface ProbeReplies {
@@ -20,33 +41,49 @@ export interface ProbeReplies {
   whileLocked?(): MaybePromise<void>;
 }
 
+/** The attributes that the kernel has cached for a file. */
+export interface KernelStat extends Access {
+  readonly size: Offset;
+}
+
 export class Probe {
-  /** Whether the last call has reached this mount. A call cannot if the mountpoint is hidden from this process, or was moved or covered. */
-  isUsable: boolean;
-  readonly #pool: Pick<ProbePool, "call"> | null;
+  readonly #pool: ProbePool | null;
   readonly #log: Logger;
-  /** An alias also serves as the name of an extended attribute. The kernel checks no permission for those that begin with "system.". */
-  readonly #prefix = `system.kiseki-${crypto.randomUUID()}`;
+  readonly #secret = crypto.randomUUID();
   readonly #calls = new Map<Name, ProbeReplies>();
+  #isUsable: boolean;
 
   /** `pool` is null for a mount that has no mountpoint of its own. */
-  constructor(pool: Pick<ProbePool, "call"> | null, log: Logger) {
-    this.isUsable = pool !== null;
+  constructor(pool: ProbePool | null, log: Logger) {
+    this.#isUsable = pool !== null;
     this.#pool = pool;
     this.#log = log;
   }
 
-  /** The running call that has sent this request, if any. */
-  senderOf(request: RequestReader): ProbeReplies | undefined {
-    if (this.#calls.size === 0 || (request.opcode !== FUSE_LOOKUP && request.opcode !== FUSE_REMOVEXATTR)) return undefined;
-    return this.#calls.get(request.lastString(BODY));
+  /** Whether the last call has reached this mount. A call cannot if the mountpoint is hidden from this process, or was moved or covered. */
+  get isUsable(): boolean {
+    return this.#isUsable;
   }
 
-  /** Looks the file up. Resolves to the kernel's size of it afterwards, or to null after a failure. */
-  async size(ino: number, replies: ProbeReplies): Promise<Offset | null> {
-    const size = await this.#call("size", ino, replies);
-    if (size === null || size < 0) return null;
-    return size <= Number.MAX_SAFE_INTEGER ? Number(size) : size;
+  /** Whether a call on a file is running. */
+  get isBusy(): boolean {
+    return this.#calls.size > 0;
+  }
+
+  /** The running call that uses this alias, if any. */
+  callOf(alias: Name): ProbeReplies | undefined {
+    return this.#calls.get(alias);
+  }
+
+  /** Makes the kernel cache the hidden directory. Call it at the mount's start, and whenever the kernel has evicted the directory. */
+  async cacheDirectory(): Promise<void> {
+    await this.#pool?.call("stat", PROBE_DIRECTORY);
+  }
+
+  /** Looks the file up. Resolves to the kernel's attributes of it afterwards, or to null after a failure. */
+  async stat(ino: number, replies: ProbeReplies): Promise<KernelStat | null> {
+    const [size, mode, uid, gid] = (await this.#call("stat", ino, replies)) ?? [];
+    return size === undefined || size < 0 ? null : { size: toOffset(size), mode: Number(mode), uid: Number(uid), gid: Number(gid) };
   }
 
   /** Takes the inode's lock, as removexattr(2) does. Resolves when the call has returned. */
@@ -54,10 +91,10 @@ export class Probe {
     await this.#call("lock", ino, replies);
   }
 
-  async #call(call: "size" | "lock", ino: number, replies: ProbeReplies): Promise<bigint | null> {
+  async #call(call: ProbeCall, ino: number, replies: ProbeReplies): Promise<bigint[] | null> {
     if (this.#pool === null) return null;
-    // A file's aliases are reused, because the kernel revalidates a cached name without locking its directory.
-    let alias = `${this.#prefix}-${call}-${ino}`;
+    // A file's aliases are reused, so that they do not pile up in the kernel's cache.
+    let alias = `${ALIAS_PREFIX}${this.#secret}-${ino}`;
     while (this.#calls.has(alias)) alias += "+";
     let hasArrived = false;
     const lookup = (): MaybePromise<Attr> => {
@@ -65,11 +102,14 @@ export class Probe {
       return replies.lookup();
     };
     this.#calls.set(alias, { ...replies, lookup });
-    const result = await this.#pool.call(call, alias);
+    const result = await this.#pool.call(call, `${PROBE_DIRECTORY}/${alias}`);
     this.#calls.delete(alias);
-    if (this.isUsable && !hasArrived && result !== null)
-      this.#log.warn({ errno: -Number(result) }, "cannot reach the mount by its path; writers and shared files now bypass the page cache");
-    this.isUsable = hasArrived;
+    if (this.#isUsable && !hasArrived && result !== null)
+      this.#log.warn(
+        { errno: -Number(result[0]) },
+        "cannot reach the mount by its path; writers and shared files now bypass the page cache",
+      );
+    this.#isUsable = hasArrived;
     return hasArrived ? result : null;
   }
 }

@@ -6,18 +6,23 @@ import { Serial } from "#common/async/serial.ts";
 import { countingExpiry, noteExpired } from "#common/metrics/expired-waits.ts";
 import type { Notifier } from "../invalidate/notifier.ts";
 import { InodeLock } from "./inode-lock.ts";
-import type { Probe } from "./probe.ts";
+import type { KernelStat, Probe } from "./probe.ts";
 
 /** Ends a wait for the probe or for a thread that gets no CPU. Recalls wait for a lowering, so it is well below their limit of 5 s. */
-export const STALLED_MS = 3_000;
-/** A first call may have to start a process on an overloaded machine, and wait for the lock of the mount's root. */
+const STALLED_MS = 3_000;
+/** Ends a wait whose event may never come: see write_during_cut and write_during_open in docs/internals/TIMERS.md. */
+export const UNCERTAIN_MS = 250;
+/** A first call may have to start a process on an overloaded machine. */
 const PROBE_START_MS = 15_000;
 /** Invalidations that were already on their way can make the kernel ignore some replies. It ignores all while a write extends the file. */
 const LOWERING_TRIES_MAX = 8;
 
 export interface ResizerTools {
   readonly vfs: SharedVfs;
-  readonly notifier: Pick<Notifier, "pages" | "invalidateAttributes" | "invalidateRange" | "dropRange" | "raiseSize" | "whileReadWaits">;
+  readonly notifier: Pick<
+    Notifier,
+    "pages" | "invalidateAttributes" | "invalidateRange" | "dropRange" | "raiseSize" | "whileReadWaits" | "unlessBlocked"
+  >;
   readonly probe: Probe;
 }
 
@@ -30,8 +35,6 @@ export class Resizer {
   readonly lock: InodeLock;
   /** Resolves when this mount's running truncate gets its reply. The kernel ignores all other sizes until then. */
   truncating: Promise<unknown> | null = null;
-  /** The end of the last write, if that lies beyond the file's end. The kernel takes it as the size once the writer runs again. */
-  overshoot: { readonly end: Offset; readonly expectedUntilMs: number } | null = null;
   /** The offset from which a short READ may have padded pages with zeros. */
   paddedFrom: Offset = FILE_MAX_BYTES;
   readonly #ino: number;
@@ -74,8 +77,11 @@ export class Resizer {
     return this.#tools.notifier.invalidateRange(this.#ino, start, FILE_MAX_BYTES);
   }
 
-  /** Raises the kernel's size to the file's, and resolves to that size. `excludesWriters`: no writer can still act on the former size. */
-  raise(excludesWriters: boolean): Promise<Offset> {
+  /**
+   * Raises the kernel's size to the file's, or to `limit` if that is less, and resolves to that size. `excludesWriters`: no writer can still
+   * act on the former size.
+   */
+  raise(excludesWriters: boolean, limit: Offset = FILE_MAX_BYTES): Promise<Offset> {
     const { notifier } = this.#tools;
     const bounds = this.#view.attributes.trackSize();
     return this.#steps.run(async () => {
@@ -83,7 +89,7 @@ export class Resizer {
       await this.dropBeyondEnd();
       const attr = copyAttr(this.#view.shown);
       await notifier.pages.beforeSize(attr);
-      let size = minOffset(attr.size, this.#view.shown.size);
+      let size = minOffset(minOffset(attr.size, limit), this.#view.shown.size);
       bounds.noteRaising(size);
       // A truncate may have overtaken this size. Later READs find that out by rule 3, but the pages of earlier ones would show zeros.
       if (this.paddedFrom < size) await this.#dropPadding();
@@ -93,6 +99,19 @@ export class Resizer {
       bounds.noteRaised(minOffset(size, this.#view.shown.size), excludesWriters);
       bounds.isSettled = bounds.atLeast >= this.#view.shown.size;
       return size;
+    });
+  }
+
+  /** Raises the kernel's size to its upper bound, which is then exact. It drops no page. The caller holds the inode's lock. */
+  raiseToBound(): Promise<void> {
+    const bounds = this.#view.attributes.trackSize();
+    return this.#steps.run(async () => {
+      const size = minOffset(bounds.atMost, this.#view.shown.size);
+      if (size <= bounds.atLeastForWriters) return;
+      bounds.noteRaising(size);
+      await this.#tools.notifier.raiseSize(this.#ino, size);
+      // The lower bounds stay, because the pages beyond them have yet to be dropped.
+      bounds.noteRaised(0, false);
     });
   }
 
@@ -126,13 +145,15 @@ export class Resizer {
   /** The kernel's size, once it has applied the last replies to a truncate and to a write. null: the probe has failed. */
   async #sizeAfterReplies(): Promise<Offset | null> {
     const bounds = this.#view.attributes.trackSize();
-    for (const endMs = performance.now() + STALLED_MS; ; ) {
-      const size = await this.observe();
-      const expected = this.overshoot !== null && performance.now() < this.overshoot.expectedUntilMs ? this.overshoot.end : 0;
-      const isPending = size !== null && (size > bounds.atMostAfterForced || size < expected);
-      if (isPending && performance.now() < endMs) continue;
-      if (isPending) noteExpired("kernel_size");
-      this.overshoot = null;
+    for (const startMs = performance.now(); ; ) {
+      const size = (await this.#observe())?.size ?? null;
+      const { overshoot } = bounds;
+      if (size !== null && (bounds.precedesForced(size) || size < (overshoot?.end ?? 0))) {
+        const isUncertain = overshoot?.mayBeReset === true && !bounds.precedesForced(size);
+        if (performance.now() - startMs < (isUncertain ? UNCERTAIN_MS : STALLED_MS)) continue;
+        noteExpired(isUncertain ? "write_during_open" : "kernel_size");
+      }
+      bounds.endOvershoot();
       return size;
     }
   }
@@ -140,8 +161,8 @@ export class Resizer {
   /** Lowers the kernel's size from `kernelSize`, and resolves to the size that it has afterwards. null: the probe has failed. */
   async #cutFrom(kernelSize: Offset): Promise<Offset | null> {
     const { vfs, notifier } = this.#tools;
-    // This caches two aliases, so that the two calls of an offer need no lock of the directory.
-    await Promise.all([this.observe(), this.observe()]);
+    // This starts processes for the two calls of an offer, before recalls have to wait for it.
+    await Promise.all([this.#observe(), this.#observe()]);
     await vfs.leaseEnd?.(this.#ino);
     const { size } = this.#view.shown;
     const cut = async (): Promise<Offset | null> => {
@@ -172,7 +193,7 @@ export class Resizer {
     bounds.noteCachedTo(bounds.atMost);
     bounds.include(size);
     bounds.isSettled = false;
-    const calls = [0, 1].map(() => this.#tools.probe.size(this.#ino, { lookup }));
+    const calls = [0, 1].map(() => this.#tools.probe.stat(this.#ino, { lookup }).then((found) => found?.size ?? null));
     const cut = countingExpiry("probe", Promise.all([this.#lastCut, ...calls]), STALLED_MS).then(() => {
       isDecided = true;
       if (this.#lastCut === cut) this.#lastCut = null;
@@ -186,18 +207,18 @@ export class Resizer {
   /** Makes the kernel take this mode and owner, without a change of its size. */
   refreshAttributes(attr: Attr): Promise<unknown> {
     return this.#steps.run(async () => {
-      const size = await this.observe();
+      const size = (await this.#observe())?.size ?? null;
       const { atMost } = this.#view.attributes.trackSize();
       // A write that has had its reply since would be cut off.
       const lookup = (): Attr | Promise<Attr> =>
         size === atMost && size === this.#view.attributes.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
-      await countingExpiry("probe", this.#tools.probe.size(this.#ino, { lookup }), STALLED_MS);
+      await countingExpiry("probe", this.#tools.probe.stat(this.#ino, { lookup }), STALLED_MS);
     });
   }
 
-  /** The kernel's present size. null: the probe has failed. */
-  observe(): Promise<Offset | null> {
-    return countingExpiry("probe", this.#tools.probe.size(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS);
+  /** The kernel's present attributes. null: the probe has failed. */
+  #observe(): Promise<KernelStat | null> {
+    return countingExpiry("probe", this.#tools.probe.stat(this.#ino, { lookup: () => this.#ignoredAttributes() }), PROBE_START_MS);
   }
 
   /** The kernel ignores the attributes in a reply if they were invalidated after its request. */

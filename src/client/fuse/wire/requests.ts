@@ -4,7 +4,7 @@ import { pendingSignal } from "#common/process/system/pending-signals.ts";
 import { threadStatus } from "#common/process/system/thread-status.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
-import { fuse_in_header } from "#ffi/libfuse3/kernel.ts";
+import { FUSE_FORGET, fuse_batch_forget_in, fuse_forget_one, fuse_in_header } from "#ffi/libfuse3/kernel.ts";
 import { generationOf, inoHigh, swapRoot } from "./node-ids.ts";
 
 /** A page for the headers in front of the data of a WRITE (libfuse's FUSE_BUFFER_HEADER_SIZE). */
@@ -12,7 +12,7 @@ const REQUEST_HEADER_BYTES = 4096;
 /** The largest WRITE or READ: 256 pages, the kernel's limit for an unprivileged server. */
 export const MAX_IO_BYTES = 1024 * 1024;
 /** NAME_MAX of POSIX and the kernel. FUSE itself allows 1024 bytes. */
-const NAME_MAX_BYTES = 255;
+export const NAME_MAX_BYTES = 255;
 
 /** Where the struct that follows the header starts. */
 export const BODY = fuse_in_header.SIZE;
@@ -138,6 +138,13 @@ export class RequestReader implements Disposable {
     const end = this.#bytes.indexOf(0, at);
     if (end < 0 || end >= this.length) throw new FsError("EIO", "unterminated string in a FUSE request");
     return end;
+  }
+
+  /** The inodes that a FORGET or BATCH_FORGET names. */
+  forgottenInos(): number[] {
+    if (this.opcode === FUSE_FORGET) return [this.ino];
+    const first = BODY + fuse_batch_forget_in.SIZE + fuse_forget_one.nodeid;
+    return Array.from({ length: this.u32(BODY + fuse_batch_forget_in.count) }, (_, i) => this.inoAt(first + i * fuse_forget_one.SIZE));
   }
 
   /** Wipes the buffer, including remains of earlier requests. Call it only between requests. */
