@@ -173,7 +173,8 @@ export class Notifier implements KernelCache {
   }
 
   forgetRequests(): void {
-    this.#request.forget();
+    // The process outlives its session while it flushes after an unmount, and the session has unmapped the buffer.
+    if (!this.#closed) this.#request.forget();
   }
 
   invalidateEntry(parent: number, name: Name): Promise<void> {
