@@ -20,11 +20,18 @@ const RUNNING_MAX_MS = 500;
 /** A worker thread of io_uring shows its creator's registers, but no stack pointer and no program counter. */
 const KERNEL_WORKER = / 0x0 0x0\n$/;
 
+/** The operation of an io_uring worker. Only its kernel stack shows that, which needs CAP_SYS_ADMIN. */
+async function workOf(pid: number): Promise<SyscallKind> {
+  const stack = await readFile(`/proc/${pid}/stack`, "latin1").catch(() => "");
+  if (/\bio_ftruncate\b/.test(stack)) return "ftruncate";
+  return /\bio_write\b/.test(stack) ? "other" : "unknown";
+}
+
 export async function syscallOf(pid: number): Promise<SyscallKind> {
   for (let waitedMs = 0; waitedMs < RUNNING_MAX_MS; waitedMs++) {
     const line = await readFile(`/proc/${pid}/syscall`, "latin1").catch(() => null);
     if (line === null) break;
-    if (KERNEL_WORKER.test(line)) return "other";
+    if (KERNEL_WORKER.test(line)) return await workOf(pid);
     const number = Number.parseInt(line, 10);
     if (!Number.isNaN(number))
       return (["lseek", "ftruncate", "inspection"] as const).find((kind) => NUMBERS[kind].includes(number)) ?? "other";
