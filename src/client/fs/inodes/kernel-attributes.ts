@@ -1,5 +1,5 @@
 /** The attributes that the kernel may have cached of one file, and those that it is shown. */
-import type { Access, AttributesView } from "../posix/kernel-view.ts";
+import { type Access, type AttributesView, isSameAccess } from "../posix/kernel-view.ts";
 import { maxOffset } from "../posix/offsets.ts";
 import { SizeBounds } from "../posix/size-bounds.ts";
 import { type Attr, copyAttr, type Offset } from "../posix/vfs.ts";
@@ -14,7 +14,10 @@ export interface CachedFile extends Attr {
 export class KernelAttributes implements AttributesView {
   readonly #file: CachedFile;
   readonly #openers: Openers;
+  /** The latest mode and owner. null: only this mount has changed them. */
   #access: Access | null = null;
+  #isAccessConfirmed = true;
+  #hasForeignAccess = false;
   #hasLostSetId = false;
   #bounds: SizeBounds | null = null;
   #hasChangedElsewhere = false;
@@ -67,12 +70,22 @@ export class KernelAttributes implements AttributesView {
 
   // ---- mode and owner ----
 
-  get access(): Access | null {
-    return this.#access;
+  get hasForeignAccess(): boolean {
+    return this.#hasForeignAccess;
   }
 
-  noteAccess({ mode, uid, gid }: Access): void {
-    this.#access = { mode, uid, gid };
+  get unconfirmedAccess(): Access | null {
+    return this.#isAccessConfirmed ? null : this.#access;
+  }
+
+  noteAccess(access: Access): void {
+    if (isSameAccess(access, this.#access ?? this.#file)) return;
+    this.#access = { mode: access.mode, uid: access.uid, gid: access.gid };
+    this.#isAccessConfirmed = false;
+  }
+
+  confirmAccess(access: Access): void {
+    if (this.#access !== null && isSameAccess(access, this.#access)) this.#isAccessConfirmed = true;
   }
 
   /** Whether a change of the content has cleared set-id bits. The kernel honours them until it has accepted newer attributes. */
@@ -91,7 +104,6 @@ export class KernelAttributes implements AttributesView {
   }
 
   trackSize(): SizeBounds {
-    this.#access ??= this.#file.stored;
     this.#bounds ??= new SizeBounds(this.#file.size, this.#openers.count > 0);
     return this.#bounds;
   }
@@ -129,6 +141,12 @@ export class KernelAttributes implements AttributesView {
   /** Call it before another mount's version replaces the stored attributes. */
   noteForeignChange(next: InodeAttributes): void {
     const { stored } = this.#file;
+    if (!isSameAccess(next, stored)) {
+      this.#hasForeignAccess = true;
+      this.noteAccess(next);
+      // A GETATTR passes unchecked unless the size is tracked.
+      if (this.#openers.count > 0) this.trackSize();
+    }
     if (next.size !== stored.size || (this.#openers.count > 0 && next.generation !== stored.generation)) this.#noteForeignSize(next.size);
   }
 

@@ -5,6 +5,10 @@ import type { Attr, Vfs } from "./vfs.ts";
 /** The attributes against which the kernel checks permissions. */
 export type Access = Pick<Attr, "mode" | "uid" | "gid">;
 
+export function isSameAccess(one: Access, other: Access): boolean {
+  return one.mode === other.mode && one.uid === other.uid && one.gid === other.gid;
+}
+
 export interface KernelView {
   /** The cached attributes, for any reply. */
   readonly shown: Attr;
@@ -39,9 +43,14 @@ export interface AttributesView {
   readonly bounds: SizeBounds | null;
   /** Whether the kernel may have missed a change of the file. */
   readonly hasChangedElsewhere: boolean;
-  /** The mode and owner that the kernel was last given. null: the size is not tracked, so neither are they. */
-  readonly access: Access | null;
+  /** Whether another mount has changed the mode or owner since this one cached the file. */
+  readonly hasForeignAccess: boolean;
+  /** The latest mode and owner, while the kernel may still have earlier ones. null: it has taken them. */
+  readonly unconfirmedAccess: Access | null;
+  /** Records the file's latest mode and owner. */
   noteAccess(access: Access): void;
+  /** Records that the kernel has this mode and owner. */
+  confirmAccess(access: Access): void;
   /** Returns `bounds`, and creates them if needed. */
   trackSize(): SizeBounds;
 }

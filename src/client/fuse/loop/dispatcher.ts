@@ -2,6 +2,7 @@
 
 import { Errno, FsError } from "#client/fs/posix/errno.ts";
 import type { ReadResult, Vfs } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Logger } from "#common/log.ts";
 import { holdClock, releaseClock } from "#common/process/request-clock.ts";
 import { isReadable } from "#ffi/libc/libc.ts";
@@ -10,6 +11,7 @@ import type { PageSpan } from "../invalidate/locked-pages.ts";
 import { directHandleOf } from "../ops/direct-io.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
 import { OpcodeTable } from "../ops/opcodes.ts";
+import { recheckOpen } from "../ops/open-recheck.ts";
 import { OPERATIONS, type Operation } from "../ops/operations.ts";
 import { forPassedDevice } from "../ops/passed-operations.ts";
 import { RootSquash } from "../ops/root-squash.ts";
@@ -135,7 +137,7 @@ export class Dispatcher implements Requests, SessionLoad {
       if (isRefused(vfs) && !RELEASES.has(operation.name)) throw vfs.refusal;
       if (this.#request.isRepeated && this.#notes?.isDeadly(unique) === true) throw this.#deadly(call);
       const effect = effectOf(operation.name, this.#context);
-      const checked = this.#request.uid === 0 ? this.#squash?.check(operation.name, this.#context) : undefined;
+      const checked = this.#checkPermission(operation.name);
       const ready = effect === "none" ? null : this.#waiting.before(ino, effect === "commits");
       const before = checked instanceof Promise ? Promise.all([checked, ready]) : ready;
       const result = before === null ? this.#call(call, effect) : this.#callAfter(before, call, effect);
@@ -147,6 +149,12 @@ export class Dispatcher implements Requests, SessionLoad {
       this.#isDispatching = false;
       releaseClock();
     }
+  }
+
+  /** The checks that the kernel leaves out, or can get wrong. */
+  #checkPermission(name: Operation["name"]): MaybePromise<void> {
+    if (this.#request.uid === 0) return this.#squash?.check(name, this.#context);
+    if (name === "open") return recheckOpen(this.#context);
   }
 
   #call(call: FuseCall, effect: Effect): unknown {

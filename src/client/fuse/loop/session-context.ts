@@ -103,7 +103,7 @@ export class SessionContext implements OperationContext {
     const namesKeptMs = 1000 * Math.max(settings.entryTimeoutSec, settings.negativeTimeoutSec);
     const leasesAttributes = !isImmutable && needsLease(replySettings.attrTimeout);
     this.notifier = new Notifier({ fd, nodeIds, request: this.request, immutable, namesKeptMs, leasesAttributes }, settings.log);
-    this.sizes = new KernelSizes({ vfs, notifier: this.notifier, probe }, !tracksSizes(settings));
+    this.sizes = new KernelSizes({ vfs, notifier: this.notifier, probe, owner: replySettings.owner }, !tracksSizes(settings));
     this.names = this.notifier.names;
     this.pages = this.notifier.pages;
     this.pageStore = !isAdopted && !writebackCache && device.kernel.has("zeroingStore") ? new PageStore(fd) : null;

@@ -143,7 +143,8 @@ export class RootSquash {
   }
 }
 
-function accessOf(flags: number): number {
+/** The permission bits that an open with these flags needs. */
+export function accessOf(flags: number): number {
   if ((flags & OPEN_TO_EXECUTE) !== 0) return SEARCH;
   const access = flags & OpenFlag.O_ACCMODE;
   const writes = access !== OpenFlag.O_RDONLY || (flags & OpenFlag.O_TRUNC) !== 0;

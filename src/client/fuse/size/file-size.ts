@@ -108,14 +108,17 @@ export class FileSize {
   /** The attributes for the reply to a GETATTR. `isForIo`: a read or a seek has sent it, so the kernel needs only the size. */
   attributesFor(pid: number, seen: Attr, isForIo: boolean): MaybePromise<Attr> {
     this.noteRequestOf(pid);
-    const { mode, uid, gid } = seen;
-    const { access } = this.#view.attributes;
-    const hasNewAccess = !isForIo && (mode !== access?.mode || uid !== access.uid || gid !== access.gid);
-    if (hasNewAccess) this.#view.attributes.noteAccess(seen);
-    // Aligning makes the kernel ignore the reply, and it would check permissions against the former mode.
-    if (!this.mayDiffer || (hasNewAccess && !this.#tools.probe.isUsable)) return this.currentReply(seen);
+    const { attributes } = this.#view;
+    attributes.noteAccess(seen);
+    // Any notification or write makes the kernel ignore the reply, and it would check permissions against the former mode.
+    const hasNewAccess = !isForIo && attributes.unconfirmedAccess !== null;
+    if (hasNewAccess && !this.#tools.probe.isUsable) {
+      attributes.confirmAccess(seen);
+      return this.currentReply(seen);
+    }
+    if (!this.mayDiffer && !hasNewAccess) return this.currentReply(seen);
     return this.#alignFor(pid).then(async (size) => {
-      if (hasNewAccess) await this.#resizer.refreshAttributes(seen);
+      if (hasNewAccess) await this.#resizer.refreshAccess();
       return size === this.#view.shown.size ? this.currentReply(seen) : withSize(seen, size);
     });
   }

@@ -175,6 +175,8 @@ export class KernelSizes {
         size === undefined
           ? resized(await file.whileLocked(pid, changing), await file.raiseWhileLocked())
           : await file.truncate(pid, changing);
+      view.attributes.noteAccess(attr);
+      view.attributes.confirmAccess(attr);
       file.noteForcedReply(pid, attr.size, true);
       return attr;
     };

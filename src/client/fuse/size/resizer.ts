@@ -1,10 +1,11 @@
 /** Raises and lowers the kernel's size of one open file. kernel-sizes.ts decides when. */
-import type { KernelView, SharedVfs } from "#client/fs/posix/kernel-view.ts";
+import { isSameAccess, type KernelView, type SharedVfs } from "#client/fs/posix/kernel-view.ts";
 import { FILE_MAX_BYTES, maxOffset, minOffset } from "#client/fs/posix/offsets.ts";
 import { type Attr, copyAttr, type Offset } from "#client/fs/posix/vfs.ts";
 import { Serial } from "#common/async/serial.ts";
 import { countingExpiry, noteExpired } from "#common/metrics/expired-waits.ts";
 import type { Notifier } from "../invalidate/notifier.ts";
+import { type OwnerOverride, shownAccess } from "../wire/attributes.ts";
 import { InodeLock } from "./inode-lock.ts";
 import type { KernelStat, Probe } from "./probe.ts";
 
@@ -15,7 +16,7 @@ export const UNCERTAIN_MS = 250;
 /** A first call may have to start a process on an overloaded machine. */
 const PROBE_START_MS = 15_000;
 /** Invalidations that were already on their way can make the kernel ignore some replies. It ignores all while a write extends the file. */
-const LOWERING_TRIES_MAX = 8;
+const OFFERS_MAX = 8;
 
 export interface ResizerTools {
   readonly vfs: SharedVfs;
@@ -24,6 +25,7 @@ export interface ResizerTools {
     "pages" | "invalidateAttributes" | "invalidateRange" | "dropRange" | "raiseSize" | "whileReadWaits" | "unlessBlocked"
   >;
   readonly probe: Probe;
+  readonly owner: OwnerOverride;
 }
 
 /** A copy of the attributes that the kernel must not cache. */
@@ -167,7 +169,7 @@ export class Resizer {
     const { size } = this.#view.shown;
     const cut = async (): Promise<Offset | null> => {
       let found: Offset | null = kernelSize;
-      for (let tries = 0; tries < LOWERING_TRIES_MAX && found !== null && found > size; tries++) found = await this.#offer(size);
+      for (let tries = 0; tries < OFFERS_MAX && found !== null && found > size; tries++) found = await this.#offer(size);
       return found;
     };
     const cutting = countingExpiry("probe", cut(), STALLED_MS);
@@ -204,16 +206,31 @@ export class Resizer {
     });
   }
 
-  /** Makes the kernel take this mode and owner, without a change of its size. */
-  refreshAttributes(attr: Attr): Promise<unknown> {
-    return this.#steps.run(async () => {
-      const size = (await this.#observe())?.size ?? null;
-      const { atMost } = this.#view.attributes.trackSize();
-      // A write that has had its reply since would be cut off.
+  /** Makes the kernel take the latest mode and owner, without a change of its size. */
+  async refreshAccess(): Promise<void> {
+    for (let tries = 0; tries < OFFERS_MAX && this.#view.attributes.unconfirmedAccess !== null; tries++)
+      if (!(await this.#steps.run(() => this.#offerAccess()))) return;
+  }
+
+  /** Resolves to false if the probe has failed. */
+  async #offerAccess(): Promise<boolean> {
+    const { attributes, shown } = this.#view;
+    const access = attributes.unconfirmedAccess;
+    if (access === null) return true;
+    const attr = { ...copyAttr(shown), ...access };
+    const wanted = shownAccess(attr, this.#tools.owner);
+    const bounds = attributes.trackSize();
+    const { forcedReplies } = bounds;
+    let found = await this.#observe();
+    if (found !== null && !isSameAccess(found, wanted)) {
+      const { size } = found;
+      // The size must not undo a write or a truncate that has had its reply since.
       const lookup = (): Attr | Promise<Attr> =>
-        size === atMost && size === this.#view.attributes.trackSize().atMostAfterForced ? withSize(attr, size) : this.#ignoredAttributes();
-      await countingExpiry("probe", this.#tools.probe.stat(this.#ino, { lookup }), STALLED_MS);
-    });
+        size === bounds.atMostAfterForced && bounds.forcedReplies === forcedReplies ? withSize(attr, size) : this.#ignoredAttributes();
+      found = await countingExpiry("probe", this.#tools.probe.stat(this.#ino, { lookup }), STALLED_MS);
+    }
+    if (found !== null && isSameAccess(found, wanted)) attributes.confirmAccess(access);
+    return found !== null;
   }
 
   /** The kernel's present attributes. null: the probe has failed. */

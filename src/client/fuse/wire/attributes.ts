@@ -1,4 +1,5 @@
 import { narrowedMode } from "#client/fs/posix/acl.ts";
+import type { Access } from "#client/fs/posix/kernel-view.ts";
 import type { Attr, Offset } from "#client/fs/posix/vfs.ts";
 import { fuse_attr } from "#ffi/libfuse3/kernel.ts";
 import { fuse_statx, fuse_sx_time, STATX_BASIC_STATS, STATX_BTIME } from "#ffi/libfuse3/statx.ts";
@@ -64,6 +65,11 @@ export function putAttr(words: Uint32Array, at: number, attr: Attr, owner: Owner
   words[(at + fuse_attr.rdev) >>> 2] = attr.rdev;
   words[(at + fuse_attr.blksize) >>> 2] = PREFERRED_IO_BYTES;
   words[(at + fuse_attr.flags) >>> 2] = 0;
+}
+
+/** The mode and owner that the kernel gets for these attributes. */
+export function shownAccess(attr: Attr, owner: OwnerOverride): Access {
+  return { mode: shownMode(attr, owner), uid: owner.uid ?? attr.uid, gid: owner.gid ?? attr.gid };
 }
 
 function shownMode(attr: Attr, { narrowsModes }: OwnerOverride): number {
