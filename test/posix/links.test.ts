@@ -66,7 +66,7 @@ lab.same(
   "[LOCAL-3] an unlinked file stays usable until its last descriptor is closed",
   py`
     for synced in [False, True]:
-        fd = os.open("f", os.O_WRONLY | os.O_CREAT, 0o644); second = os.open("f", os.O_RDONLY)
+        fd = os.open("f", os.O_RDWR | os.O_CREAT, 0o644); second = os.open("f", os.O_RDONLY)
         os.write(fd, pattern(200_000))
         if synced: os.fsync(fd)
         os.unlink("f")
@@ -79,7 +79,7 @@ lab.same(
         do("fallocate", fallocate, fd, 0, 0, 100_000); do("punch", fallocate, fd, PUNCH_HOLE | KEEP_SIZE, 0, 4096)
         do("seek", os.lseek, fd, 0, os.SEEK_HOLE); show("stat", st(fd))
         do("back by /proc", os.link, f"/proc/self/fd/{fd}", "back", follow_symlinks=True)
-        put("f", "a new file of that name"); show("new", get("f")); show("old", digest(os.pread(second, 10**6, 0)))
+        put("f", "a new file of that name"); show("new", get("f")); show("old", digest(os.pread(fd, 10**6, 0)))
         os.close(fd); show("through the second", digest(os.pread(second, 10**6, 0)))
         os.close(second); tree(); os.unlink("f")
   `,

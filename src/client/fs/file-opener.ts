@@ -88,7 +88,7 @@ export class FileOpener {
   /** Creates the handle, without any check. */
   register(volume: Volume, inode: Inode, flags: number): MaybePromise<OpenedFile> {
     const { openers, pages } = inode.inKernel;
-    const { hidesHoles } = pages;
+    const { mayBeOnlyData } = pages;
     const handle = this.#handles.register(volume.openHandle(inode, flags));
     // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
     const lacksBases = inode.isMappable && !inode.content.isRegionKnown(0);
@@ -101,7 +101,7 @@ export class FileOpener {
     const hasReaders = access === OpenFlag.O_WRONLY && openers.hasReaders;
     const opened = { handle, keepCache, noFlush, backing, hasReaders, isShared: inode.isShared };
     const securing = volume.namespace.holds?.secure(volume.namespace, inode) ?? null;
-    const invalidating = pages.hidesHoles === hidesHoles ? undefined : volume.namespace.kernel?.invalidateAttributes(inode.ino);
+    const invalidating = pages.mayBeOnlyData === mayBeOnlyData ? undefined : volume.namespace.kernel?.invalidateAttributes(inode.ino);
     if (securing === null && invalidating === undefined) return opened;
     return Promise.all([securing, invalidating]).then(
       () => opened,

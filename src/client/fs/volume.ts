@@ -188,10 +188,10 @@ export class Volume {
   #removeHandle(handle: FileHandle): void {
     const { inode } = handle;
     const { pages, attributes } = inode.inKernel;
-    const { hidesHoles } = pages;
+    const { mayBeOnlyData } = pages;
     inode.inKernel.removeHandle(this.#kindOf(handle));
     // close() has returned by now. If this overtook the GETATTR of an execve(), the kernel would ignore the reply and keep the old mode.
-    if (pages.hidesHoles !== hidesHoles && !attributes.hasLostSetId) void this.namespace.kernel?.invalidateAttributes(inode.ino);
+    if (pages.mayBeOnlyData !== mayBeOnlyData && !attributes.hasLostSetId) void this.namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */

@@ -346,7 +346,6 @@ export async function seek(namespace: NamespaceCache, inode: Inode, offset: Offs
   const { size } = inode;
   if (offset >= size) throw new FsError("ENXIO");
   if (whence !== Whence.SEEK_DATA && whence !== Whence.SEEK_HOLE) throw new FsError("EINVAL");
-  if (inode.inKernel.pages.hidesHoles) return whence === Whence.SEEK_DATA ? offset : size;
   let position = offset;
   for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
     const regionStart = offsetInRegion(region, 0);

@@ -25,7 +25,7 @@ import { setsSetId } from "../inodes/owner-change.ts";
 import { ATTRIBUTES } from "../inodes/write-order.ts";
 import { FsError } from "../posix/errno.ts";
 import { addOffset } from "../posix/offsets.ts";
-import { after, type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
+import { after, type Caller, FallocateMode, type Offset, type SetAttr, Whence } from "../posix/vfs.ts";
 import { commitAppend, commitBeforeWrite, followsAppends, isWatched } from "../write/appends.ts";
 import { DirectCommits } from "../write/direct-commits.ts";
 import type { FileWriter } from "../write/file-writer.ts";
@@ -223,7 +223,24 @@ export class FileWrites {
     if (inode.inKernel.openers.hasBufferingWriters) await this.#namespace.kernel?.invalidateInode(inode.ino);
     await this.#namespace.unlessOutage(async () => await this.#namespace.order.collect(inode, rangeAt(offset)));
     await this.#writer.flush(this.#namespace, inode, false);
+    if (inode.inKernel.pages.mayHaveFilledHoles) await this.#flushMappedHoles(inode, offset, whence);
     return await seek(this.#namespace, inode, offset, whence);
+  }
+
+  /** A mapping can fill a hole without a request. So the pages of each hole that the seek would report are written back first. */
+  async #flushMappedHoles(inode: Inode, offset: Offset, whence: number): Promise<void> {
+    const find = (from: Offset, what: number): Promise<Offset> =>
+      seek(this.#namespace, inode, from, what).catch((error) =>
+        error instanceof FsError && error.code === "ENXIO" ? inode.size : Promise.reject(error),
+      );
+    for (let start = offset, checkedTo = offset; ; ) {
+      if (whence === Whence.SEEK_HOLE) start = await find(start, Whence.SEEK_HOLE);
+      if (start < checkedTo) return;
+      checkedTo = await find(start, Whence.SEEK_DATA);
+      if (checkedTo <= start) return;
+      await this.#namespace.kernel?.dropRange?.(inode.ino, start, checkedTo);
+      await this.#writer.flush(this.#namespace, inode, false);
+    }
   }
 
   async copyRange(caller: Caller, from: CopiedRange, target: Inode, targetOffset: Offset): Promise<number> {

@@ -585,7 +585,7 @@ export class Inode extends DirtyState implements Attr {
   get blocks(): number {
     const added = this.#content?.isDirty === true ? this.#content.newBytes : 0;
     const bytes = this.#stored.allocated + added + this.reservedBytes;
-    return Math.ceil(Math.max(bytes, this.#inKernel?.pages.hidesHoles === true ? Number(this.size) : 0) / STAT_BLOCK_BYTES);
+    return Math.ceil(Math.max(bytes, this.#inKernel?.pages.mayBeOnlyData === true ? 1 : 0) / STAT_BLOCK_BYTES);
   }
 
   get atimeSec(): number {

@@ -64,10 +64,14 @@ export class KernelPages implements PagesView {
     this.#areUnleased = false;
   }
 
-  /** Whether the file may have holes that dirty pages have filled. A mapping gets such a page only from a READ. */
-  get hidesHoles(): boolean {
-    const mayBeDirty = this.#openers.hasBufferingWriters || (this.#wasRead && this.#openers.isMappable);
-    return mayBeDirty && this.#file.stored.allocated < this.#file.size;
+  /** Whether a dirty page may lie over a hole. A mapping gets such a page only from a READ. */
+  get mayHaveFilledHoles(): boolean {
+    return this.#openers.hasBufferingWriters || (this.#wasRead && this.#openers.isMappable);
+  }
+
+  /** Whether dirty pages may be the file's only data. It must then show a block, because tar -S does not read a file without any. */
+  get mayBeOnlyData(): boolean {
+    return this.mayHaveFilledHoles && this.#file.stored.allocated === 0 && this.#file.size > 0;
   }
 
   // ---- the bases of mapped pages (page-bases.ts) ----

@@ -128,7 +128,6 @@ export class Notifier implements KernelCache {
     });
   }
 
-  /** Like invalidateRange, but waits even for slow writebacks. A recall must not call it. */
   async dropRange(ino: number, start: Offset, end: Offset): Promise<void> {
     await this.invalidateRange(ino, start, end);
     const slow = [...this.#slowWritebacks].flatMap(([writing, of]) => (of === ino ? [writing] : []));
