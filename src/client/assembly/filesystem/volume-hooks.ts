@@ -22,9 +22,9 @@ export interface EarlyState {
 export function volumeHooks(early: EarlyState, replayed: Promise<void>, log: Logger): ClientHooks {
   const { volumes, journal, kept, tailsLost } = early;
   return {
-    onRecall: (ns, inos, keepsLeases) => {
+    onRecall: (ns, inos, keepsLeases, isReclaim) => {
       if (keepsLeases) return replayed.then(() => volumes.get(ns)?.namespace.leases.share(inos));
-      return volumes.get(ns)?.namespace.leases.recall(inos);
+      return volumes.get(ns)?.namespace.leases.recall(inos, isReclaim);
     },
     onRangeRecall: (recall) => replayed.then(() => early.ranges?.recall(recall) ?? { yielded: recall.wanted }),
     onState: (state) => log.info({ state }, "node connection"),

@@ -63,6 +63,11 @@ export class FileHolds {
     await this.#node.call("fileDeclare", { files }).catch(() => undefined);
   }
 
+  /** Whether the file is open, and only its lease tells the node so. */
+  isHeldByLease(inode: Inode): boolean {
+    return isOpenFile(inode) && !this.#held.has(inode);
+  }
+
   /** The leases of these inodes have ended. The recall is acknowledged after this has resolved. */
   async recalled(namespace: HeldNamespace, numbers: readonly number[]): Promise<void> {
     if (!this.#canSend) return;

@@ -23,6 +23,7 @@ interface InodeCache extends HeldNamespace {
   readonly holds: FileHolds | null;
   readonly order: WriteOrder;
   readonly kernel: KernelCache | null;
+  fetchAgain(number: number): Promise<Inode>;
   leasesHold(): boolean;
   mountIno(number: number): number;
   invalidate(inode: Inode): void;
@@ -47,8 +48,8 @@ export class LeaseRecall {
   }
 
   /** Handles a recall. Resolves when neither this cache nor the kernel uses the old state of these inodes. */
-  async recall(numbers: readonly number[]): Promise<void> {
-    const done = this.#invalidate(numbers);
+  async recall(numbers: readonly number[], isReclaim = false): Promise<void> {
+    const done = this.#invalidate(numbers, isReclaim);
     this.#running.set(numbers, done);
     try {
       await done;
@@ -57,7 +58,7 @@ export class LeaseRecall {
     }
   }
 
-  async #invalidate(numbers: readonly number[]): Promise<void> {
+  async #invalidate(numbers: readonly number[], isReclaim: boolean): Promise<void> {
     this.#cache.shard.recalled(numbers);
     this.#cache.order.changed(numbers);
     const isOverdue = !this.#cache.leasesHold();
@@ -67,11 +68,22 @@ export class LeaseRecall {
     if (isOverdue) this.overdue--;
     const waits: Promise<void>[] = [];
     for (const number of numbers) {
-      this.#table.get(number)?.markStale();
+      const inode = this.#table.get(number);
+      // The node spares a file once it knows that it is open. If it reclaims that lease all the same, it has no other choice.
+      const mayRenew = isReclaim && inode?.isLeased === true && this.#cache.holds?.isHeldByLease(inode) === true;
+      inode?.markStale();
       const ino = this.#cache.mountIno(number);
-      if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
+      if (mayRenew) waits.push(this.#renew(inode));
+      else if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
     }
     await Promise.all([this.#cache.holds?.recalled(this.#cache, numbers), Promise.allSettled(waits)]);
+  }
+
+  /** Leases an open file again after a reclaim. The kernel keeps its pages only if that succeeds, and the file has not changed. */
+  async #renew(inode: Inode): Promise<void> {
+    const { version } = inode;
+    await this.#cache.fetchAgain(inode.number).catch(() => undefined);
+    if (!inode.isLeased || inode.isStale || inode.version !== version) await this.#cache.kernel?.invalidateInode(inode.ino);
   }
 
   /**

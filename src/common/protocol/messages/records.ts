@@ -179,9 +179,10 @@ export const RECORD_OPS = {
   leaseRelease: operation(40, someInodes, {}),
   /**
    * Node to client: another session's commit ended these leases. The client responds after it has invalidated its caches. With
-   * `keepsLeases`, only exclusive leases end: the client flushes its batches and keeps caching the inodes.
+   * `keepsLeases`, only exclusive leases end: the client flushes its batches and keeps caching the inodes. With `isReclaim`, which
+   * needs the feature "reclaims", nothing has changed: the client may lease its open files again, and keep their pages.
    */
-  recall: operation(41, { ...someInodes, keepsLeases: flag }, {}),
+  recall: operation(41, { ...someInodes, keepsLeases: flag, isReclaim: optional(flag) }, {}),
   /** The session has these files open: a deletion by another session keeps their records until fileRelease, or the end of this session. */
   fileHold: operation(120, someInodes, {}),
   fileRelease: operation(121, someInodes, {}),

@@ -23,9 +23,9 @@ export interface NodeClientOptions {
   readonly connectTimeoutMs: number;
   /**
    * Invalidates the cached state of these inodes. The node gets its response when this resolves, or an error if it rejects. With
-   * `keepsLeases`, only flushes their buffered changes.
+   * `keepsLeases`, only flushes their buffered changes. `isReclaim`: the inodes have not changed.
    */
-  readonly onRecall?: (ns: string, inos: number[], keepsLeases: boolean) => void | Promise<void>;
+  readonly onRecall?: (ns: string, inos: number[], keepsLeases: boolean, isReclaim: boolean) => void | Promise<void>;
   /** Absent: the client leases no ranges. */
   readonly onRangeRecall?: (recall: RequestOf<"rangeRecall">) => Promise<ResponseOf<"rangeRecall">>;
   /** Hands over any locally granted locks, and requests the awaited ones again. */

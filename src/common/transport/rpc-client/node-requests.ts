@@ -37,9 +37,9 @@ export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClie
       reply(encodeResponseFrame("discovered", frame.requestId, {}));
       return;
     }
-    const { ns, inos, keepsLeases } = decodeRequest("recall", frame.header);
+    const { ns, inos, keepsLeases, isReclaim = false } = decodeRequest("recall", frame.header);
     const done = (): void => reply(encodeResponseFrame("recall", frame.requestId, {}));
-    const invalidated = onRecall?.(ns, inos, keepsLeases);
+    const invalidated = onRecall?.(ns, inos, keepsLeases, isReclaim);
     if (invalidated instanceof Promise) invalidated.then(done, failed);
     else done();
   } catch (error) {
