@@ -1,34 +1,74 @@
 /**
- * Mappings, asynchronous I/O, refused writes and a second mount together: random sequences, the sequences that need a rule of
- * src/client/fuse/size, and its races. vm/kernel-suite.ts runs the random ones on old kernels.
+ * Mappings, asynchronous I/O, refused writes, live upgrades and a second mount together: random sequences, the sequences that need a rule
+ * of src/client/fuse/size, and its races. vm/kernel-suite.ts runs the random ones on old kernels.
  */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { constants } from "node:fs";
+import { constants, renameSync } from "node:fs";
 import { join } from "node:path";
-import { MIXED, MIXED_DRIVER, MIXED_QUOTA } from "../random/mixed-operations.ts";
+import { MIXED, MIXED_DRIVER, MIXED_QUOTA, MIXED_WITH_UPGRADES } from "../random/mixed-operations.ts";
 import { MountsModel } from "../random/mounts-model.ts";
 import { timeoutMs } from "../random/same-as-local.ts";
 import { OPERATIONS } from "../random/settings.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
 const SIZE = { suite: "model-mixed", operations: OPERATIONS / 4, sequenceMax: 60 };
 const RACE_ROUNDS = Math.ceil(OPERATIONS / 100);
 /** Like a user's mount, this one can neither open a file by its handle nor trace an application. */
-const WITHOUT_CAPABILITIES = { host: { via: ["setpriv", "--bounding-set=-dac_read_search,-sys_ptrace"] } };
+const WITHOUT_CAPABILITIES = ["setpriv", "--bounding-set=-dac_read_search,-sys_ptrace"];
 /** The slots of MIXED.setup. */
 const [PLAIN, APPENDER, DIRECT] = [0, 1, 2];
 
 setDefaultTimeout(timeoutMs(OPERATIONS));
 
-let mounts: Record<string, TestMount>;
+/** A mount as the driver uses it. `upgrade` is a shell command. */
+interface ModelMount {
+  path: string;
+  upgrade: string;
+  hasProbe: boolean;
+}
+
+async function mountWithProbe(node: TestNode, tenant: string, via: string[] = []): Promise<ModelMount> {
+  const { path } = await TestMount.mount(node, { tenant, host: { via } });
+  return { path, upgrade: `${via.join(" ")} '${KISEKI}' mount --replace '${path}'`, hasProbe: true };
+}
+
+/** The probe cannot find a mount whose parent directory was renamed. Neither can a command, so an upgrade undoes that for a moment. */
+async function mountWithoutProbe(node: TestNode, tenant: string): Promise<ModelMount> {
+  const directory = tempDirectory();
+  const [former, renamed] = [join(directory, "former"), join(directory, "renamed")];
+  const { path } = await TestMount.mount(node, { tenant, path: join(former, "mnt") });
+  renameSync(former, renamed);
+  const restore = () => renameSync(renamed, former);
+  onCleanUp({ end: restore, endNow: restore });
+  const upgrade = `mv '${renamed}' '${former}'; trap "mv '${former}' '${renamed}'" EXIT; '${KISEKI}' mount --replace '${path}'`;
+  return { path: join(renamed, "mnt"), upgrade, hasProbe: false };
+}
+
+let mounts: Record<string, ModelMount>;
 beforeAll(async () => {
   const node = await TestNode.start();
-  mounts = { root: await TestMount.mount(node), user: await TestMount.mount(node, WITHOUT_CAPABILITIES) };
-  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", MIXED_QUOTA, "--data-addr", node.addr, "--ca", `${node.dataDir}/pki`]);
+  // Each pair has its own tenant, because a model's two mounts take all of a quota.
+  mounts = {
+    root: await mountWithProbe(node, "t"),
+    user: await mountWithProbe(node, "t", WITHOUT_CAPABILITIES),
+    moved: await mountWithoutProbe(node, "u"),
+    peer: await mountWithProbe(node, "u"),
+  };
+  for (const tenant of ["t", "u"])
+    await runOk(KISEKI, ["tenant", "limit", tenant, "--bytes", MIXED_QUOTA, "--data-addr", node.addr, "--ca", `${node.dataDir}/pki`]);
 });
 afterAll(cleanUp);
 
 const pathsOf = (names: string): string[] => names.split(" ").map((name) => mounts[name].path);
+
+async function modelOf(names: string): Promise<MountsModel> {
+  const model = new MountsModel(pathsOf(names), MIXED_DRIVER);
+  await model.driver.call(
+    "describe",
+    names.split(" ").map((name) => mounts[name]),
+  );
+  return model;
+}
 
 const [here, there] = [0, 1].map((via) => (name: string, ...args: (string | number)[]) => ({ do: name, args, via }));
 const store = here("store", PLAIN, 0, 20, 3);
@@ -92,10 +132,32 @@ test.each([
       ["aio", "uring"].map((engine) => [reopen(access | constants.O_DIRECT), ...foreignAppend, here("read", DIRECT, engine, 1_000, 200)]),
     ),
   ],
+  [
+    "[DIFF-1] a truncate after a live upgrade keeps a store of zeros, and another mount's append",
+    [
+      [here("upgrade", PLAIN), here("store", PLAIN, 0, 20, 0), here("truncate", PLAIN, 3_000)],
+      [
+        ...foreignAppend,
+        store,
+        here("fsync", PLAIN),
+        here("store", PLAIN, 50, 50, 0),
+        here("upgrade", PLAIN),
+        here("truncate", PLAIN, 3_000),
+      ],
+    ],
+  ],
+  [
+    "[SHARE-3] a new mode does not uncover zeros in place of another mount's append",
+    [[...foreignAppend, there("chmod", PLAIN, 0o600), store, here("fsync", PLAIN), store, here("stat", PLAIN)]],
+  ],
+  [
+    "[SHARE-3] a follower of a truncated file does not freeze the top directory",
+    ["rename", "link", "rename", "link"].map((call) => [foreignTruncate, here("name_in_top", PLAIN, call, 1)]),
+  ],
   ["[ATTR-1] munmap does not undo a utime", [[store, here("utime", PLAIN, 1), here("unmap", PLAIN), here("stat", PLAIN)]]],
 ])("%s", async (_, sequences) => {
-  for (const names of ["root user", "user root"]) {
-    const model = new MountsModel(pathsOf(names), MIXED_DRIVER);
+  for (const names of ["root user", "user root", "moved peer"]) {
+    const model = await modelOf(names);
     for (const sequence of sequences) await model.check([...MIXED.setup, ...sequence]);
     await model.end();
   }
@@ -111,11 +173,16 @@ test.each([
   await runOk("python3", [join(import.meta.dir, "size_races.py"), race, String(RACE_ROUNDS), ...paths]);
 });
 
+test("[SHARE-3, DIFF-1, UPGRADE-1] random sequences with live upgrades behave as on a local disk, also without a probe", async () => {
+  const model = await modelOf("moved peer");
+  await model.checkRandom({ ...SIZE, ...MIXED_WITH_UPGRADES, operations: SIZE.operations / 2, shrinks: false });
+});
+
 // The single mount comes last, because it keeps all of the quota for some seconds.
 test.each(["root user", "root"])(
   "[LOCAL-1, SHARE-3, DIFF-1] random sequences behave as on a local disk, on the mounts: %s",
   async (names) => {
-    const model = new MountsModel(pathsOf(names), MIXED_DRIVER);
+    const model = await modelOf(names);
     await model.checkRandom({ ...SIZE, ...MIXED });
     expect(await model.driver.call("refusals", [])).toBeGreaterThan(0);
   },

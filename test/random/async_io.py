@@ -15,7 +15,7 @@ IO_SETUP, IO_SUBMIT, IO_GETEVENTS = (206, 209, 208) if platform.machine() == "x8
 IO_URING_SETUP, IO_URING_ENTER = 425, 426
 IOCB = struct.Struct("16xH2xIQQq16x")
 IO_EVENT = struct.Struct("16xq8x")
-IORING_OP_READ, IORING_OP_WRITE = 22, 23
+IORING_OP_READ, IORING_OP_WRITE, IORING_OP_FTRUNCATE = 22, 23, 55
 IORING_ENTER_GETEVENTS = 1
 IORING_OFF_SQES = 0x10000000
 # Of struct io_uring_params: cq_entries, and the offsets of the submission queue's tail, the completion queue's head, and its entries.
@@ -78,3 +78,8 @@ class Ring:
 
 def through_uring(is_write: bool, fd: int, memory: mmap.mmap, offset: int) -> int:
     return Ring().run(SQE.pack(IORING_OP_WRITE if is_write else IORING_OP_READ, fd, offset, address_of(memory), len(memory)))
+
+
+def truncate_through_uring(fd: int, size: int) -> int:
+    """Needs Linux 6.9."""
+    return Ring().run(SQE.pack(IORING_OP_FTRUNCATE, fd, size, 0, 0))

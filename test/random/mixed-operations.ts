@@ -52,14 +52,21 @@ const WEIGHTED: [number, fc.Arbitrary<Operation>][] = [
   [1, operation("cp", slot)],
   [2, operation("flock", slot, fc.constantFrom(0, 1))],
   [3, operation("fsync", slot)],
+  [4, operation("name_in_top", slot, fc.constantFrom("rename", "link"), fc.constantFrom(0, 1, 1))],
 ];
 
 const opens = (via: number): Operation[] =>
   [O_RDWR, O_WRONLY | O_APPEND, O_RDWR | O_DIRECT].map((mode, index) => ({ do: "open", args: [index, "f", mode], via }));
 
+const anyOf = (weighted: typeof WEIGHTED): fc.Arbitrary<Operation> =>
+  fc
+    .tuple(fc.oneof(...weighted.map(([weight, arbitrary]) => ({ weight, arbitrary }))), fc.constantFrom(0, 1))
+    .map(([step, via]): Operation => ({ ...step, via }));
+
 export const MIXED = {
   setup: [...opens(0), { do: "write", args: [0, "sync", 0, 100, 1] }, ...opens(1)],
-  anyOperation: fc
-    .tuple(fc.oneof(...WEIGHTED.map(([weight, arbitrary]) => ({ weight, arbitrary }))), fc.constantFrom(0, 1))
-    .map(([step, via]): Operation => ({ ...step, via })),
+  anyOperation: anyOf(WEIGHTED),
 };
+
+/** The driver needs a call of `describe` for these. An upgrade takes as long as a hundred other operations. */
+export const MIXED_WITH_UPGRADES = { ...MIXED, anyOperation: anyOf([...WEIGHTED, [2, operation("upgrade", slot)]]) };

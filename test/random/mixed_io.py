@@ -10,9 +10,12 @@ import errno
 import fcntl
 import mmap
 import os
+import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import driver
@@ -26,16 +29,13 @@ SPARE_BYTES, REFUSED_BYTES = 768 * KIB, MIB
 # The space that the other mount keeps meanwhile.
 SHARE_BYTES = 32 * MIB
 KEEP_SIZE, PUNCH_HOLE = 1, 2
+# Release 0.7.0 counts no expired waits. It ends a deadlock with its probe after 15 s.
+FROZEN_S = 14.5
 libc.mmap.restype = ctypes.c_ssize_t
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
 libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 # It starts before any file is open. A later child would close inherited descriptors, which writes their dirty pages back.
-copier = subprocess.Popen(
-    ["sh", "-c", 'while read -r from && read -r to; do cp --sparse=always "$from" "$to"; echo $?; done'],
-    stdin=subprocess.PIPE,
-    stdout=subprocess.PIPE,
-    text=True,
-)
+shell = subprocess.Popen(["sh"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
 class Difference(Exception):
@@ -45,6 +45,11 @@ class Difference(Exception):
 def require_equal(mounted: object, local: object) -> None:
     if mounted != local:
         raise Difference(mounted, local)
+
+
+def run_in_shell(command: str) -> None:
+    print(f"({command}) </dev/null >/dev/null; echo $?", file=shell.stdin, flush=True)
+    require_equal(shell.stdout.readline(), "0\n")
 
 
 def through_syscall(is_write: bool, fd: int, memory: mmap.mmap, offset: int) -> int:
@@ -239,7 +244,7 @@ class Sequence:
     def op_read(self, handle: Handle, engine: str, offset: int, length: int) -> None:
         if not handle.reads:
             return
-        if handle.appends and engine != "sync":
+        if (handle.appends or not MixedDriver.mounts[handle.mount]["hasProbe"]) and engine != "sync":
             handle.ask_size_if_unknown(offset + length)
         with mmap.mmap(-1, length) as memory:
             handle.file.require_content(handle.mount, memory[: ENGINES[engine](False, handle.fd, memory, offset)], offset, length)
@@ -338,10 +343,34 @@ class Sequence:
 
     def op_cp(self, handle: Handle) -> None:
         target = f"{self.local}.copy"
-        print(f"{self.roots[handle.mount]}/{handle.file.name}\n{target}", file=copier.stdin, flush=True)
-        require_equal(copier.stdout.readline(), "0\n")
+        run_in_shell(shlex.join(["cp", "--sparse=always", f"{self.roots[handle.mount]}/{handle.file.name}", target]))
         with open(target, "rb") as copy:
             handle.file.require_content(handle.mount, copy.read(), 0, handle.file.size + 1)
+
+    def op_name_in_top(self, handle: Handle, call: str, is_followed: int) -> None:
+        """Renames or links the file into the mount's top directory, and undoes that. A follower's seek holds the file's lock meanwhile."""
+        root = self.roots[handle.mount]
+        path, in_top, start = f"{root}/{handle.file.name}", f"{root}.top", time.monotonic()
+        with ThreadPoolExecutor() as pool:
+            seeking = pool.submit(self.op_seek_end, handle) if is_followed else None
+            if call == "rename":
+                os.rename(path, in_top)
+                os.rename(in_top, path)
+            else:
+                os.link(path, in_top)
+                os.unlink(in_top)
+        require_equal("frozen" if time.monotonic() - start > FROZEN_S else "not frozen", "not frozen")
+        if seeking is not None:
+            seeking.result()
+
+    def op_upgrade(self, handle: Handle) -> None:
+        run_in_shell(MixedDriver.mounts[handle.mount]["upgrade"])
+        # The new process has no space yet, and the other mount may keep all of it for some seconds: see near_quota.
+        with open(f"{self.roots[handle.mount]}/../share-{handle.mount}", "wb") as share:
+            while libc.fallocate(share.fileno(), KEEP_SIZE, 0, SHARE_BYTES) != 0:
+                require_equal(errno.errorcode[ctypes.get_errno()], "EDQUOT")
+                time.sleep(0.1)
+            share.truncate(0)
 
     def op_flock(self, handle: Handle, takes: int) -> None:
         def attempt(fd: int) -> bool:
@@ -352,6 +381,11 @@ class Sequence:
 
 class MixedDriver(driver.Driver):
     refusals = 0
+    # By mount: the shell command of its live upgrade, and whether it has a probe.
+    mounts: tuple[dict, ...] = ({"hasProbe": True},) * 2
+
+    def do_describe(self, *mounts: dict) -> None:
+        MixedDriver.mounts = mounts
 
     def do_refusals(self) -> int:
         return MixedDriver.refusals

@@ -3,6 +3,7 @@ import { expect } from "bun:test";
 import { basename, join } from "node:path";
 import fc from "fast-check";
 import { tempDirectory } from "../support/harness.ts";
+import { requireNoExpiredWaits } from "../support/mount/expired-waits.ts";
 import { Driver } from "./driver.ts";
 import { type Operation, showOperations } from "./operations.ts";
 import { howToRepeat, SEED } from "./settings.ts";
@@ -45,6 +46,7 @@ export class MountsModel {
     const here = this.#paths.map((path) => join(path, directory));
     await this.driver.call("mkdir", [[here[0], there]]);
     const failure = await this.driver.call<Difference | null>("model", [[here, there], operations]);
+    requireNoExpiredWaits();
     if (failure !== null) {
       const [op, onMounts, onLocal] = [failure.op, ...failure.results].map((value) => JSON.stringify(value));
       throw new Error(`operation ${failure.index + 1}: ${op}\n  mounts: ${onMounts}\n  local: ${onLocal}`);

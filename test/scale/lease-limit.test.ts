@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { mountArguments } from "../support/cli.ts";
 import { cleanUp, Dialog, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
-import { activityOf } from "../support/mount/request-counts.ts";
+import { activityOf, requestsDuring } from "../support/mount/request-counts.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { createProjects, fill, jobRequests, leaseCount, prepareJob, walk } from "./projects.ts";
 
@@ -77,3 +77,27 @@ test.each(IS_LONG ? ["this release", "0790f0e", "570f43d"] : ["this release"])(
     expect(await onOther("cat written mapped")).toBe("onetwoonetwo.X");
   },
 );
+
+/** Prints the distinct first bytes of a mapped file's pages, for each line of its input. */
+const SERVER = `
+import mmap, os, sys
+pages = mmap.mmap(os.open(sys.argv[1], os.O_RDONLY), 0, prot=mmap.PROT_READ)
+for _ in sys.stdin: print(bytes(sorted(set(pages[::4096]))).decode(), flush=True)`;
+
+test("[NODE-6] a mapped file keeps its pages when its lease is reclaimed, and still shows a later change", async () => {
+  await using node = await startNode(1_024);
+  await using mount = await TestMount.mount(node);
+  await using other = await TestMount.mount(node);
+  await runOk("bash", ["-c", "head -c 1M /dev/zero | tr '\\0' a | dd of=weights conv=fsync"], { cwd: other.path });
+  const server = new Dialog("python3", ["-c", SERVER, join(mount.path, "weights")]);
+  const look = (): Promise<string | null> => {
+    server.say("");
+    return server.line();
+  };
+  expect(await look()).toBe("a");
+  // A mount reports an open file when the file's lease ends.
+  for (let i = 0; (await activityOf(mount.path)).node.operations.fileHold === undefined; i++) await fill(join(mount.path, `${i}`), 50);
+  expect(await requestsDuring(mount.path, look)).not.toHaveProperty("read");
+  await runOk("bash", ["-c", "printf b | dd of=weights conv=notrunc"], { cwd: other.path });
+  expect([await look(), await server.end()]).toEqual(["ab", ""]);
+});

@@ -18,6 +18,10 @@ export function supervisorProcesses(path: string): number[] {
   return processesOf(path, (command) => command === SUPERVISOR);
 }
 
+export function probeProcesses(path: string): number[] {
+  return processesOf(path, (command) => command === PROBE);
+}
+
 export function listerProcesses(path: string): number[] {
   return processesOf(path, (command) => command === LISTER);
 }

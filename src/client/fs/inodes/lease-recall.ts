@@ -69,14 +69,20 @@ export class LeaseRecall {
     const waits: Promise<void>[] = [];
     for (const number of numbers) {
       const inode = this.#table.get(number);
-      // The node spares a file once it knows that it is open. If it reclaims that lease all the same, it has no other choice.
-      const mayRenew = isReclaim && inode?.isLeased === true && this.#cache.holds?.isHeldByLease(inode) === true;
+      const mayRenew = isReclaim && inode !== undefined && this.#mayRenew(inode);
       inode?.markStale();
       const ino = this.#cache.mountIno(number);
       if (mayRenew) waits.push(this.#renew(inode));
       else if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
     }
     await Promise.all([this.#cache.holds?.recalled(this.#cache, numbers), Promise.allSettled(waits)]);
+  }
+
+  #mayRenew(inode: Inode): boolean {
+    // The fetch would first send the file's batch, which the node refuses until the recall has its response.
+    if (!inode.isLeased || this.#cache.shard.isUnsent(inode.number)) return false;
+    // The node spares a file once it knows that it is open. If it reclaims that lease all the same, it has no other choice.
+    return this.#cache.holds?.isHeldByLease(inode) === true;
   }
 
   /** Leases an open file again after a reclaim. The kernel keeps its pages only if that succeeds, and the file has not changed. */

@@ -42,6 +42,11 @@ export class FileSize {
     return bounds !== null && (!bounds.isSettled || openers.hasUncachedWriter) && bounds.atLeast < shown.size;
   }
 
+  /** Whether a reply has to do the probe's work. It must not if it could uncover zeroed bytes, which a writeback would then store. */
+  get #reliesOnReply(): boolean {
+    return !this.#tools.probe.isUsable && !(this.#mayBeTooSmall && this.#view.attributes.bounds?.cachedBeyondEnd != null);
+  }
+
   get mayDiffer(): boolean {
     return this.#mayBeTooLarge || this.#mayBeTooSmall;
   }
@@ -84,7 +89,7 @@ export class FileSize {
   /** Gives the kernel the file's size before the reply to this thread's GETATTR, and resolves to that size. */
   async #alignFor(pid: number): Promise<Offset> {
     // A raise would make the kernel ignore the reply, which is the last chance to lower the size.
-    if (!(await this.#lower()) && !this.#tools.probe.isUsable) return this.#view.shown.size;
+    if (!(await this.#lower()) && this.#reliesOnReply) return this.#view.shown.size;
     return await this.#raise(() => syscallOf(pid));
   }
 
@@ -112,7 +117,7 @@ export class FileSize {
     attributes.noteAccess(seen);
     // Any notification or write makes the kernel ignore the reply, and it would check permissions against the former mode.
     const hasNewAccess = !isForIo && attributes.unconfirmedAccess !== null;
-    if (hasNewAccess && !this.#tools.probe.isUsable) {
+    if (hasNewAccess && this.#reliesOnReply) {
       attributes.confirmAccess(seen);
       return this.currentReply(seen);
     }
