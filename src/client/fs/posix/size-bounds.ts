@@ -31,7 +31,7 @@ export class SizeBounds {
   /** The size in a notification that is on its way. It can arrive after any later reply. */
   #raisingTo: Offset = 0;
   /** A size that the kernel sets as soon as the calling thread runs again, and the upper bound that holds from then on. */
-  #forced: { readonly size: Offset; atMost: Offset } | null = null;
+  #forced: { readonly size: Offset; readonly excludesWriters: boolean; atMost: Offset } | null = null;
 
   /** `size`: the file's size, which the kernel has too unless a write is still in progress. */
   constructor(size: Offset, mayBeWriting: boolean) {
@@ -63,6 +63,11 @@ export class SizeBounds {
   /** Records that the last write has returned, so the kernel's size no longer changes on its account. */
   endOvershoot(): void {
     this.#overshoot = null;
+  }
+
+  /** Whether the kernel may apply the last forced size and a concurrent write in either order. */
+  get isForcedUnordered(): boolean {
+    return this.#forced?.excludesWriters === false;
   }
 
   /** Whether this size of the kernel shows that it has yet to apply the last forced size. */
@@ -127,11 +132,11 @@ export class SizeBounds {
   }
 
   /** Records a reply whose size the kernel always takes, such as that to a SETATTR. */
-  noteForcedReply(size: Offset): void {
+  noteForcedReply(size: Offset, excludesWriters = true): void {
     this.include(size);
     this.forcedReplies++;
     this.endOvershoot();
-    this.#forced = { size, atMost: maxOffset(size, this.#raisingTo) };
+    this.#forced = { size, excludesWriters, atMost: maxOffset(size, this.#raisingTo) };
   }
 
   /** Records that the kernel has applied the last forced size. */

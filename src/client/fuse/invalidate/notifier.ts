@@ -55,7 +55,7 @@ export class Notifier implements KernelCache {
   readonly #immutable: ImmutableCache | null;
   readonly #leasesAttributes: boolean;
   /** The inode of each writeback whose pages invalidations leave out. */
-  readonly #slowWritebacks = new Map<Promise<number>, number>();
+  readonly #slowWritebacks = new Map<Promise<unknown>, number>();
   #closed = false;
 
   constructor({ fd, nodeIds, request, immutable, namesKeptMs, leasesAttributes }: NotifierParts, log: Logger) {
@@ -108,7 +108,7 @@ export class Notifier implements KernelCache {
   }
 
   /** Lets invalidations leave out the locked page of a write(2) through the page cache, until its reply. */
-  whileWriteWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
+  whileWriteWaits<T>(ino: number, offset: Offset, bytes: number, writing: Promise<T>): Promise<T> {
     const endWait = this.#forInodes.requestWaits("write", ino, offset, bytes);
     return writing.finally(() => {
       for (const { start, end } of endWait()) void this.invalidateRange(ino, start, end);
@@ -119,7 +119,7 @@ export class Notifier implements KernelCache {
    * A page that is being written back stays readable, so an invalidation must wait for it. Only after a long wait, which may be a deadlock
    * with another mount, do invalidations leave the page out.
    */
-  whileWritebackWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
+  whileWritebackWaits<T>(ino: number, offset: Offset, bytes: number, writing: Promise<T>): Promise<T> {
     return withTimeout(writing, SLOW_WRITEBACK_MS, () => {
       noteExpired("writeback");
       const slow = this.whileWriteWaits(ino, offset, bytes, writing).finally(() => this.#slowWritebacks.delete(slow));

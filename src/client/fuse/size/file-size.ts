@@ -22,6 +22,8 @@ export class FileSize {
   readonly #resizer: Resizer;
   /** The running lowerings, with the READs that wait for them. */
   readonly #lowerings = new Set<Promise<unknown>>();
+  /** Resolves when the last write that had to wait may get its reply. null: none has waited. */
+  #lastWrite: Promise<void> | null = null;
   /** The last call whose reply has forced a size, until the kernel is known to have applied it. */
   #forcedBy: { readonly pid: number; readonly excludesWriters: boolean } | null = null;
 
@@ -95,6 +97,8 @@ export class FileSize {
 
   /** Resolves to whether the kernel's size is known to be no larger than the file's. */
   async #lower(): Promise<boolean> {
+    // Followers would otherwise keep a write waiting for ever, and with it any cut that needs its page.
+    if (this.#mayBeTooLarge) await this.#lastWrite;
     return !this.#mayBeTooLarge || (await this.#holdingWrites(this.#resizer.lower()));
   }
 
@@ -190,19 +194,18 @@ export class FileSize {
     const { bounds } = this.#view.attributes;
     if (bounds === null) return;
     const needsWait = this.#lowerings.size > 0 || this.#resizer.lastCut !== null;
-    if (needsWait || end > this.#view.shown.size || end > (bounds.cachedBeyondEnd?.start ?? end)) return this.#prepareWriteReply(pid, end);
+    if (needsWait || end > this.#view.shown.size || end > (bounds.cachedBeyondEnd?.start ?? end)) {
+      this.#lastWrite = this.#prepareWriteReply(pid, end);
+      return this.#lastWrite;
+    }
     bounds.noteWriteReply(end);
   }
 
   async #prepareWriteReply(pid: number, end: Offset): Promise<void> {
     const resizer = this.#resizer;
-    // The cut may wait for a READ, and the READ for a turn of the resizer. So the write takes its own turn only afterwards.
-    for (let awaited: unknown = null; this.#lowerings.size > 0 || (resizer.lastCut ?? awaited) !== awaited; ) {
-      await Promise.allSettled(this.#lowerings);
-      awaited = resizer.lastCut;
-      if (resizer.lastCut !== null) await countingExpiry("write_during_cut", resizer.lastCut, UNCERTAIN_MS);
-    }
+    while (this.#lowerings.size > 0) await Promise.allSettled(this.#lowerings);
     await resizer.inTurn(async () => {
+      if (resizer.lastCut !== null) await countingExpiry("write_during_cut", resizer.lastCut, UNCERTAIN_MS);
       const bounds = this.#view.attributes.trackSize();
       await resizer.dropBeyondEnd();
       bounds.noteWriteReply(end);
@@ -210,7 +213,9 @@ export class FileSize {
       if (end <= size) return;
       // The kernel is about to extend the file over the zeros that pad its last page.
       await this.#tools.notifier.invalidateRange(ino, size, FILE_MAX_BYTES);
-      bounds.noteOvershoot({ end, pid, mayBeReset: this.#forcedBy?.excludesWriters === false });
+      // An open with O_TRUNC may have had its reply meanwhile.
+      bounds.allowGrowthTo(end);
+      bounds.noteOvershoot({ end, pid, mayBeReset: bounds.isForcedUnordered });
     });
   }
 
@@ -227,7 +232,11 @@ export class FileSize {
   async truncate(pid: number, changing: MaybePromise<Attr>): Promise<Attr> {
     const view = this.#view;
     this.#enterLock(pid);
-    const attr = await Promise.resolve(changing).finally(() => this.#unlessPageIsDirty(this.#resizer.lock.leave()));
+    // The change may wait for another mount, and that for the writeback of a dirty page here, which the truncate has suspended.
+    const changed = view.openers.mayDirtyPages
+      ? this.#tools.notifier.whileWritebackWaits(view.shown.ino, 0, Number.MAX_SAFE_INTEGER, Promise.resolve(changing))
+      : Promise.resolve(changing);
+    const attr = await changed.finally(() => this.#unlessPageIsDirty(this.#resizer.lock.leave()));
     const { bounds } = view.attributes;
     // Beyond a settled size, the kernel zeroes only bytes that are zeros anyway.
     if (bounds === null || bounds.isSettled || !this.#mayBeTooSmall) return resized(attr, view.shown.size);
@@ -266,7 +275,7 @@ export class FileSize {
   noteForcedReply(pid: number, size: Offset, excludesWriters: boolean): void {
     const { bounds } = this.#view.attributes;
     if (bounds === null) return;
-    bounds.noteForcedReply(size);
+    bounds.noteForcedReply(size, excludesWriters);
     bounds.isSettled &&= excludesWriters && size === this.#view.shown.size;
     this.#forcedBy = { pid, excludesWriters };
   }

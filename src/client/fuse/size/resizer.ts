@@ -22,7 +22,14 @@ export interface ResizerTools {
   readonly vfs: SharedVfs;
   readonly notifier: Pick<
     Notifier,
-    "pages" | "invalidateAttributes" | "invalidateRange" | "dropRange" | "raiseSize" | "whileReadWaits" | "unlessBlocked"
+    | "pages"
+    | "invalidateAttributes"
+    | "invalidateRange"
+    | "dropRange"
+    | "raiseSize"
+    | "whileReadWaits"
+    | "whileWritebackWaits"
+    | "unlessBlocked"
   >;
   readonly probe: Probe;
   readonly owner: OwnerOverride;
@@ -151,7 +158,7 @@ export class Resizer {
       const size = (await this.#observe())?.size ?? null;
       const { overshoot } = bounds;
       if (size !== null && (bounds.precedesForced(size) || size < (overshoot?.end ?? 0))) {
-        const isUncertain = overshoot?.mayBeReset === true && !bounds.precedesForced(size);
+        const isUncertain = overshoot?.mayBeReset === true || bounds.isForcedUnordered;
         if (performance.now() - startMs < (isUncertain ? UNCERTAIN_MS : STALLED_MS)) continue;
         noteExpired(isUncertain ? "write_during_open" : "kernel_size");
       }
