@@ -19,6 +19,8 @@ const COMMITS = {
   "570f43d": "570f43dbbc3dd198fe2409b078f3ebe0f21571ce",
   /** Release 0.6.0: data format 6, cluster format 6. */
   "0790f0e": "0790f0ec020eb399a3f7273b8a1523ae143ffc7c",
+  /** Release 0.7.0: data format 6, cluster format 7. */
+  b296cb5: "b296cb5439ea23928929712ecd176e662958f125",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);
