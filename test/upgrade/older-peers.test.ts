@@ -18,6 +18,7 @@ describe.each([
   ["01afa83", "0.4.0"],
   ["570f43d", "0.5.0"],
   ["0790f0e", "0.6.0"],
+  ["b296cb5", "0.7.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -93,6 +94,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["01afa83", "status"],
     ["570f43d", "status"],
     ["0790f0e", "status"],
+    ["b296cb5", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

@@ -1,4 +1,4 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.6.0 stored, and the many grants of later formats, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.7.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterEach, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
@@ -19,6 +19,8 @@ test.each([
   ["570f43d-cluster", "a/pki", startCluster],
   ["0790f0e", "data/pki", startNode],
   ["0790f0e-cluster", "a/pki", startCluster],
+  ["b296cb5", "data/pki", startNode],
+  ["b296cb5-cluster", "a/pki", startCluster],
 ] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
