@@ -145,6 +145,8 @@ function compile(): void {
       // The binary runs in arbitrary directories, and must not load settings or preload code from them.
       "--no-compile-autoload-dotenv",
       "--no-compile-autoload-bunfig",
+      // Only a binary with some runtime argument starts in a deleted directory. This one has no other effect, since all code is bundled.
+      "--compile-exec-argv=--no-install",
       // Fixes the Workers' paths inside the binary, whatever the list of entry points.
       "--root",
       "src",

@@ -3,6 +3,7 @@
 import { basename } from "node:path";
 import { commandTable } from "#cli/commands.ts";
 import { run } from "#cli/program.ts";
+import { guardWorkingDirectory } from "#common/process/lifecycle/working-directory.ts";
 import { nameProcess } from "#ffi/libc/process-name.ts";
 import { forbidDumps } from "#ffi/libc/protect.ts";
 
@@ -12,4 +13,5 @@ if (process.argv[2] !== "run") forbidDumps();
 nameProcess(basename(process.argv0));
 // Set for some other application, it would also disable the verification of etcd's and the object store's certificates.
 delete process.env.NODE_TLS_REJECT_UNAUTHORIZED;
+guardWorkingDirectory();
 await run(commandTable());

@@ -1,28 +1,25 @@
 /** The helper of umount(8), and the options bg and retry. test/systemd/power-off.sh runs both under systemd. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { Machine } from "../docs/machine.ts";
-import { cleanUp, KISEKI } from "../support/harness.ts";
+import type { Machine } from "../docs/machine.ts";
+import { cleanUp } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
-
-const MOUNT = "mount -t kiseki node1:9100/acme /mnt/data";
-const IS_MOUNTED = "grep -q ' /mnt/data ' /proc/mounts";
-const HAS_PROCESS = "pgrep -f 'mount-process /mnt/data'";
-/** Leaves a closed file in the mount that the frozen node lacks. */
-const writeUnflushed = (name: string): string =>
-  `mkdir /mnt/data/${name} && echo first > /mnt/data/${name}/a && signal_node STOP && echo last > /mnt/data/${name}/b`;
+import {
+  AS_USER,
+  admitUser,
+  HAS_PROCESS,
+  IS_MOUNTED,
+  installedMachine,
+  MOUNT,
+  MOUNT_AS_USER,
+  writeUnflushed,
+} from "./installed-machine.ts";
 
 let machine: Machine;
 const sh = (command: string, status = 0): Promise<string> => machine.run(command, status);
 const stored = (name: string): Promise<string> => sh(`kiseki cat kiseki://default/${name}/b`);
 
 beforeAll(async () => {
-  machine = await Machine.start();
-  await sh(`signal_node() { kill -$1 "\${node_pids[/srv/kiseki]}"; }
-    export KISEKI_DATA_ADDR=node1:9100 KISEKI_TENANT=acme
-    touch /usr/local/bin/kiseki && mount --bind ${KISEKI} /usr/local/bin/kiseki && mkdir /mnt/data /etc/kiseki &&
-    ln -s /usr/local/bin/kiseki /sbin/mount.kiseki && ln -s /usr/local/bin/kiseki /sbin/umount.fuse.kiseki &&
-    serve kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100 --chunk-servers 0 &&
-    kiseki tenant create acme --ca /srv/kiseki/pki --out /etc/kiseki/acme.json`);
+  machine = await installedMachine();
 });
 afterAll(cleanUp);
 
@@ -77,12 +74,10 @@ longTest("umount clears a dead mount; a live upgrade and kiseki umount leave no 
 });
 
 longTest("a user's mount is unmounted by that user, and by root", async () => {
-  const asUser = "setpriv --reuid nobody --regid nogroup --clear-groups env -C / HOME=/run/home TMPDIR=/run/home";
-  await sh(`mknod -m 666 /run/fuse c 10 229 && mount --bind /run/fuse /dev/fuse && install -d -o nobody /run/home /mnt/data &&
-    install -m 600 -o nobody /etc/kiseki/acme.json /run/home && kiseki run /mnt/data -- chmod 777 /mnt/data`);
-  for (const [name, prefix] of Object.entries({ user: asUser, root: "" })) {
-    await sh(`${asUser} kiseki mount /mnt/data --credentials /run/home/acme.json --cache-dir /run/home/cache &&
-      ${asUser} sh -c 'mkdir /mnt/data/${name} && echo last > /mnt/data/${name}/b' && signal_node STOP`);
+  await admitUser(machine);
+  for (const [name, prefix] of Object.entries({ user: AS_USER, root: "" })) {
+    await sh(`${MOUNT_AS_USER} &&
+      ${AS_USER} sh -c 'mkdir /mnt/data/${name} && echo last > /mnt/data/${name}/b' && signal_node STOP`);
     await sh(`${prefix} umount /mnt/data 2> /run/${name} & repeat grep -q flushing /run/${name}`);
     await sh(`signal_node CONT; wait $! && repeat eval "! ${HAS_PROCESS}"`);
     expect(await stored(name)).toBe("last\n");

@@ -6,11 +6,13 @@
 
 import { ConfigError } from "#common/config/config-error.ts";
 import { optionLayers } from "#common/config/config-file.ts";
-import { GivenOptions, resolveMountConfig } from "#common/config/mount-config.ts";
+import { GivenOptions, isPath, resolveMountConfig } from "#common/config/mount-config.ts";
 import { type GivenOption, parseMountWords } from "#common/config/mount-options.ts";
+import { expandHome } from "#common/config/syntax/accounts.ts";
 import { MINUTE_MS } from "#common/config/syntax/units.ts";
 import { nameIfPassedDevice, passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { printable } from "#common/process/printable.ts";
 import { checkIsDirectory, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { causeOf, MountAttempts } from "./attempts.ts";
@@ -45,6 +47,7 @@ export async function startMount(start: MountStart): Promise<void> {
   const named = nameIfPassedDevice(start.mountpoint);
   const { given, kernelFlags, remount } = parseMountWords(start.words, start.sloppy);
   if (remount !== null) return remountCommand(resolveMountpoint(named), remount);
+  for (const { name, text } of given) if (isPath(name)) requireResolvable(expandHome(text));
   const mountpoint = resolveMountpoint(named, true);
   if (start.replace === true) return await attemptMount(await attemptsToReplace(mountpoint, start), start.foreground);
   const isPassed = passedDeviceOf(mountpoint) !== null;

@@ -1,6 +1,7 @@
 /** Declares `kiseki run`. */
 import type { Command } from "commander";
 import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
+import { requireWorkingDirectory } from "#common/process/lifecycle/working-directory.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 
 type RunCommandOptions = LongOptions & { o?: string[]; mkdir?: boolean; linger: string; flushTimeout: string };
@@ -30,6 +31,7 @@ export function registerRun(program: Command): void {
     if (process.argv.at(-words.length - 1) !== "--") {
       command.error("error: expected -- between the mountpoint and the command");
     }
+    requireWorkingDirectory(`cannot run ${words[0]}`);
     const { runWithMount } = await import("./run.ts");
     process.exitCode = await runWithMount({
       mountpoint,

@@ -11,6 +11,7 @@ import { errnoOf } from "#client/sync/tree.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { withLocations } from "../shared/connect/with-locations.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted, humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";
@@ -26,6 +27,7 @@ export function syncCommand(source: string, destination: string, options: SyncCo
 }
 
 async function syncAndSummarize(source: Endpoint, destination: Endpoint, options: SyncCommandOptions): Promise<void> {
+  for (const endpoint of [source, destination]) if (typeof endpoint === "string") requireResolvable(endpoint);
   const settings: SyncOptions = {
     deletes: options.delete === true || options.deleteBefore === true,
     deletesBefore: options.deleteBefore,

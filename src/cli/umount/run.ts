@@ -151,7 +151,7 @@ function detachAsRoot(mountpoint: string, lazy: boolean): string | null {
 /** fusermount3 unmounts for users who may not call umount2(2). Returns why it failed, or null. */
 function detachAsUser(mountpoint: string, lazy: boolean): string | null {
   const command = ["fusermount3", "-u", ...(lazy ? ["-z"] : []), "--", mountpoint];
-  const result = Bun.spawnSync(command, { stdin: "ignore", stdout: "ignore", stderr: "pipe" });
+  const result = Bun.spawnSync(command, { cwd: "/", stdin: "ignore", stdout: "ignore", stderr: "pipe" });
   return result.success
     ? null
     : result.stderr

@@ -5,6 +5,7 @@
 import { lstatSync, readlinkSync, realpathSync, type Stats } from "node:fs";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { type MountEntry, mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { basename, dirname, join, normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { findMount } from "./find-mount.ts";
@@ -39,6 +40,7 @@ interface Lookup {
 }
 
 function absolute(text: string): string {
+  requireResolvable(text);
   return text.startsWith("/") ? text : `${pathText(readlinkSync("/proc/self/cwd", "buffer"))}/${text}`;
 }
 

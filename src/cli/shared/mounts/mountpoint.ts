@@ -4,6 +4,7 @@ import { realpathSync, statSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { requireUtf8 } from "../arguments.ts";
 import { namesLocation } from "../places/syntax.ts";
@@ -20,6 +21,7 @@ export function resolveMountpoint(text: string, isToMount = false): string {
   requireUtf8(text);
   refuseLocation(text);
   if (passedDeviceOf(text) !== null) return text;
+  requireResolvable(text);
   const path = resolve(text);
   try {
     return realpathSync(path);

@@ -3,6 +3,7 @@ import type { Argument, Command, Option } from "commander";
 import { expandHome } from "#common/config/syntax/accounts.ts";
 import { parseWord } from "#common/config/syntax/words.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { STANDARD_ERROR } from "#common/process/standard-error.ts";
 
 /** Placeholders that stand for a path on this machine. */
@@ -15,7 +16,9 @@ const STREAM_OPTIONS = ["--out", "--log-file", "--exclude-from", "--files-from",
 
 /** "-" never names a file. @throws CommandError */
 function pathOf(text: string, target: Option | Argument, placeholder: string): string {
-  if (text !== "-" || !OWN_FILE_PLACEHOLDER.test(placeholder)) return expandHome(text);
+  const path = expandHome(text);
+  requireResolvable(path);
+  if (text !== "-" || !OWN_FILE_PLACEHOLDER.test(placeholder)) return path;
   const label = "flags" in target ? `--${target.name()}` : placeholder;
   if (placeholder.toLowerCase() === "file" && STREAM_OPTIONS.includes(label)) return label === "--log-file" ? STANDARD_ERROR : text;
   throw new CommandError(ExitStatus.usage, `${label} -: this cannot be standard input or output; give a path, or ./- for that name`);
