@@ -66,7 +66,7 @@ async function pictureFailover(): Promise<void> {
   const cluster = await TestCluster.start({ etcd: { members: 3 }, serve: (name) => ["--http", String(ports.get(name))] });
   const mount = await mountWithDataset(cluster, await freePort());
   await cluster.node(await cluster.owner(TENANT)).kill();
-  await shell('touch "$1/failover" && sync "$1"', mount.path);
+  await shell('touch "$1/failover" && sync -d "$1"', mount.path);
   const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_690);
   await train(mount, () => page.picture(join(PICTURES, "page-cluster.png")));
 }

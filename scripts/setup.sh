@@ -17,6 +17,8 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   "${PACKAGE_PACKAGES[@]}" logrotate qemu-user-static
   # promtool, which checks the metrics, and a browser, which looks at the page.
   prometheus chromium
+  # The coreutils of Ubuntu 26.04: test/commands/host-programs.ts.
+  rust-coreutils
   # The recipe for other clouds in docs/use/DATASETS.md.
   rclone
   # The headers of aarch64, for the tests of constants and structs.

@@ -52,6 +52,7 @@ test("only the commands about a mount itself take no location", () => {
   expect(local.map((command) => commandPath(command).slice("kiseki ".length))).toEqual([
     "mount",
     "umount",
+    "flush",
     "run",
     "cache stats",
     "cache wipe",

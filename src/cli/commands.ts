@@ -21,6 +21,7 @@ import { registerCsi } from "./csi/command.ts";
 import { registerDebug } from "./debug/command.ts";
 import { registerDoctor } from "./doctor/command.ts";
 import { registerDu } from "./du/command.ts";
+import { registerFlush } from "./flush/command.ts";
 import { registerFsck } from "./fsck/command.ts";
 import { registerGc } from "./gc/command.ts";
 import { registerInfo } from "./info/command.ts";
@@ -50,7 +51,7 @@ import { registerWarmup } from "./warmup/command.ts";
 
 /** In the order of `kiseki --help`. Tests find the commands under headings that end in "commands:". */
 const GROUPS = {
-  "Mount commands:": [registerMount, registerUmount, registerRun, registerTrash, registerCsi],
+  "Mount commands:": [registerMount, registerUmount, registerFlush, registerRun, registerTrash, registerCsi],
   "Data commands:": [registerSync, registerLs, registerCat, registerCompact],
   "Cache commands:": [registerStage, registerWarmup, registerCache, registerScrub, registerPolicy],
   "Storage node commands:": [registerServe, registerCluster, registerGc, registerBackup, registerMoveChunks, registerMigrate],

@@ -40,7 +40,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   },
   "docs/use/CONFLICTS.md": {
     instructions: { "was suspended with a buffered write": "write_while_suspended" },
-    commands: { "sync /mnt/data": { status: 1 }, "find ": { check: "grep -rqx A /mnt/data/.kiseki/recovered" } },
+    commands: { "kiseki flush /mnt/data": { status: 1 }, "find ": { check: "grep -rqx A /mnt/data/.kiseki/recovered" } },
   },
   "docs/use/CONTAINERS.md": { commands: { "apptainer exec": { runBy: "test/containers/apptainer.long.test.ts" } } },
   "docs/use/DATASETS.md": {

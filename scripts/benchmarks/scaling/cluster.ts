@@ -58,7 +58,7 @@ async function measure(
       mount = await TestMount.mount(node);
     }
     const directory = await directoryFor(what === "stat" ? "create-16" : `${what}-${threads}`);
-    await runOk("sync", [mount.path]);
+    await runOk("sync", ["-d", mount.path]);
     await Bun.sleep(SETTLE_MS);
     const known = { client: [mount.pid], ...(await processes()) };
     const cpu = (): number[] => Object.values(known).map((pids) => pids.reduce((sum, pid) => sum + cpuMicroseconds(pid), 0) / pids.length);

@@ -25,7 +25,7 @@ function importOf(row: string, unit: "files/s" | "MiB/s", count: number, fileByt
       await settle();
       const name = `import-${number}`;
       const seconds = await (filesystem.importTree?.(source.path, name) ??
-        shell('cp -a "$1" "$2/$3"; sync "$2"', source.path, filesystem.path, name));
+        shell('cp -a "$1" "$2/$3"; sync -d "$2"', source.path, filesystem.path, name));
       record(row, (unit === "files/s" ? source.files : (source.files * fileBytes) / MIB) / seconds);
       // Verifies the copy. A new mount starts the next round with the empty caches that kiseki sync has.
       await onDataset("read", { ...source, path: join(filesystem.path, name) });

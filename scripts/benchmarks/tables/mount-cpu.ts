@@ -65,7 +65,7 @@ const create: Scenario = {
     const dataset = datasetOf(round, "110k", round.number);
     await measure(round, "create-110k", dataset.files, async () => {
       await onDataset("create", dataset, PROCESSES);
-      await shell('sync "$1"', round.filesystem.path);
+      await shell('sync -d "$1"', round.filesystem.path);
     });
     await shell('rm -r "$1"', dataset.path);
     await round.filesystem.remount();

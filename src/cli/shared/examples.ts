@@ -10,6 +10,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
     "--replace --all       # live upgrade of all mounts to this binary",
   ],
   umount: ["/mnt/data"],
+  flush: ["/mnt/data"],
   serve: ["--data-dir /srv/kiseki --listen 0.0.0.0:9100"],
   "cluster init": ["--etcd https://e1:2379,https://e2:2379,https://e3:2379 --chunks s3://BUCKET/PREFIX --out cluster.json"],
   "cluster status": ["--cluster cluster.json"],

@@ -15,4 +15,12 @@ export function registerUmount(program: Command): void {
       const { unmount } = await import("./run.ts");
       await unmount(mountpoint, options);
     });
+
+  program
+    .command("disk-probe", { hidden: true })
+    .argument("<dir>")
+    .action(async (directory: string) => {
+      const { runDiskProbe } = await import("./disk-probe.ts");
+      runDiskProbe(directory);
+    });
 }

@@ -1,14 +1,16 @@
-/** Flushes a mount from outside, for `kiseki umount` and `kiseki run`. */
+/** Flushes a mount from outside, for `kiseki flush`, `kiseki umount` and `kiseki run`. */
 
+import { constants } from "node:os";
 import { ControlClient } from "#client/control/client.ts";
 import type { MountReport } from "#client/control/mount-report.ts";
 import { hasUnflushed, lockoutOf } from "#client/daemon/status/mount-health.ts";
 import { describeLosses } from "#client/fs/journal/losses.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { FlushError, flushInChild, type UserIds } from "#common/process/lifecycle/flush-child.ts";
 import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
-import { JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
 import { type MountEntry, ownerOfMount } from "#common/process/system/mountinfo.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount, findMount } from "../shared/mounts/find-mount.ts";
@@ -32,6 +34,9 @@ export class ChangesLost extends CommandError {
   }
 }
 
+/** The caller may not open the mount's root. */
+export class FlushDenied extends CommandError {}
+
 /** As flush(), but gives up when no storage node is reachable after `timeoutMs`, and in any case after `totalMs`. @throws CommandError */
 export async function flushWithNode(mount: MountEntry, timeoutMs = NODE_TIMEOUT_MS, totalMs?: number): Promise<string | null> {
   const isOver = new AbortController();
@@ -50,11 +55,11 @@ export async function flushWithNode(mount: MountEntry, timeoutMs = NODE_TIMEOUT_
 }
 
 /** After a loss, the mount fails one fsync of its root. A second fsync distinguishes that report from a failed flush. */
-async function flushOrReportLoss(mount: MountEntry, isOver: AbortSignal): Promise<string | null> {
+export async function flushOrReportLoss(mount: MountEntry, isOver?: AbortSignal): Promise<string | null> {
   try {
     return await flush(mount, isOver);
   } catch (error) {
-    const loss = isOver.aborted ? null : await lossOf(mount);
+    const loss = isOver?.aborted ? null : await lossOf(mount);
     if (loss === null) throw error;
     await flush(mount, isOver);
     throw new ChangesLost(mount.mountpoint, loss);
@@ -119,62 +124,35 @@ async function nodeLost(mount: MountEntry, timeoutMs: number, isOver: AbortSigna
   return await new Promise<never>(() => {});
 }
 
-/**
- * Flushes the kernel's cache (syncfs), then the client's (fsync of the root directory). Returns null on success, or the reason why nothing
- * can ever be written again.
- */
-async function flush(mount: MountEntry, isOver: AbortSignal): Promise<string | null> {
+/** Returns null on success, or the reason why nothing can ever be written again. */
+async function flush(mount: MountEntry, isOver?: AbortSignal): Promise<string | null> {
   const { mountpoint } = mount;
   try {
-    // Only coreutils' sync reaches syncfs(2) from here; FUSE does not pass it on, which is why fsync follows.
-    await sync(mount, ["-f"], isOver);
-    await sync(mount, [], isOver);
+    await flushInChild(mountpoint, entryIds(mount), isOver);
     return null;
   } catch (error) {
-    const message = messageOf(error);
-    if (message.endsWith("Transport endpoint is not connected")) return PROCESS_ENDED;
-    if (message.endsWith("Key has been revoked")) return "the tenant was shredded";
+    const errno = error instanceof FlushError ? error.errno : null;
+    if (errno === constants.errno.ENOTCONN) return PROCESS_ENDED;
+    if (errno === Errno.EKEYREVOKED) return "the tenant was shredded";
     // A mount's root is stale for no other reason.
-    if (message.endsWith("Stale file handle"))
+    if (errno === Errno.ESTALE)
       return (findMount(mountpoint)?.subdir ?? "/") === "/"
         ? "the namespace was deleted"
         : "the mounted directory or its namespace was deleted";
     // Without credentials every fsync fails, even if the node has all the data.
-    const lockout = isOver.aborted
+    const lockout = isOver?.aborted
       ? null
       : await ask(mount, "lockout", async (client) => lockoutOf(await client.stats(), await client.activity()));
     if (lockout === "flushed") return null;
     if (lockout === "unflushed") throw withoutCredentials(mountpoint);
-    throw new CommandError(
-      ExitStatus.failure,
-      `${mountpoint}: could not be flushed (${message}); it stays mounted. --force discards unflushed data`,
-    );
+    const message = `${mountpoint}: could not be flushed (${messageOf(error)}); it stays mounted. --force discards unflushed data`;
+    throw errno === Errno.EACCES ? new FlushDenied(ExitStatus.failure, message) : new CommandError(ExitStatus.failure, message);
   }
 }
 
 /** The ids with which root must enter another user's mount. Without allow_other the kernel admits no others. */
-function entryIds(mount: MountEntry): { readonly uid: number; readonly gid: number } | null {
+function entryIds(mount: MountEntry): UserIds | null {
   const owner = ownerOfMount(mount);
   const isOpen = mount.superOptions.split(",").includes("allow_other");
   return process.geteuid?.() === 0 && owner !== null && owner.uid !== 0 && !isOpen ? owner : null;
-}
-
-/** Runs sync(1) as a child: a process that waits for a FUSE reply cannot exit, and this command must. @throws Error with its message */
-async function sync(mount: MountEntry, flags: readonly string[], isOver: AbortSignal): Promise<void> {
-  const child = Bun.spawn(["sync", ...flags, mount.mountpoint], {
-    ...entryIds(mount),
-    // Root's environment is not for another user's process.
-    env: { PATH: process.env.PATH, LC_ALL: "C" },
-    cwd: "/",
-    stdin: "ignore",
-    stdout: "ignore",
-    stderr: "pipe",
-    // A leftover child would keep the mount busy.
-    signal: isOver,
-    killSignal: "SIGKILL",
-  });
-  const status = await child.exited;
-  // kiseki run outlives signals to its whole process group or cgroup, and so must its flush.
-  if (JOB_SIGNALS.some((signal) => signal === child.signalCode)) return await sync(mount, flags, isOver);
-  if (status !== 0) throw new Error((await new Response(child.stderr).text()).trim().replace(/^sync: /, ""));
 }

@@ -13,7 +13,7 @@ import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mount8StatusOf, restorePath } from "../shared/mounts/mount8.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
-import { ChangesLost, flushWithNode, STAYS_MOUNTED } from "./flush.ts";
+import { ChangesLost, FlushDenied, flushWithNode, STAYS_MOUNTED } from "./flush.ts";
 import { openFilesElsewhere, untilEnded } from "./mount-exit.ts";
 import { reportWhenSlow } from "./run.ts";
 
@@ -88,11 +88,11 @@ async function flushAndUnmount(request: Unmount): Promise<Result> {
   return result;
 }
 
-/** null: sync(1) cannot be given its path, or it is a bind mount whose original stays and is flushed at its own unmount. */
+/** null: it is no kiseki mount of this mount namespace, or a bind mount whose original stays and is flushed at its own unmount. */
 function mountToFlush({ mountpoint, flags }: Unmount): MountEntry | null {
   const mounts = readMounts();
   const mount = mountAt(mountpoint, mounts);
-  if (flags.includes("-N") || !mountpoint.isWellFormed() || mount?.type !== MOUNT_TYPE) return null;
+  if (flags.includes("-N") || mount?.type !== MOUNT_TYPE) return null;
   // -f ends the connection of all copies.
   return flags.includes("-f") || mounts.find(({ device }) => device === mount.device) === mount ? mount : null;
 }
@@ -108,7 +108,7 @@ async function tryToFlush(mount: MountEntry, { nodeMs, totalMs }: typeof FLUSH_L
     if (!(error instanceof CommandError)) throw error;
     const [cause = ""] = error.message.split(STAYS_MOUNTED);
     // A user may be allowed to unmount a filesystem without being allowed to enter it. Its process then flushes as it exits.
-    if (cause.endsWith("Permission denied)")) return null;
+    if (error instanceof FlushDenied) return null;
     if (!(error instanceof ChangesLost)) return cause;
     warn(cause);
     return null;
@@ -121,10 +121,10 @@ function refusal(cause: string): CommandError {
 }
 
 async function runUmount({ mountpoint, flags }: Unmount): Promise<Result> {
-  // This flag keeps umount(8) from accessing a mount that may hang. Only root may give it.
-  const asRoot = process.geteuid?.() === 0 ? ["--no-canonicalize"] : [];
+  // This flag keeps umount(8) from accessing a mount that may hang. Only root may give it. BusyBox knows only the short flags.
+  const asRoot = process.geteuid?.() === 0 ? ["-c"] : [];
   // The path of a bind mount need not be UTF-8, so it cannot be an argument. The slash protects a line feed at its end.
-  const script = `path=$(cat; echo /); exec umount --internal-only "$@" "\${path%/}"`;
+  const script = `path=$(cat; echo /); exec umount -i "$@" "\${path%/}"`;
   const child = Bun.spawn(["/bin/sh", "-c", script, "sh", ...asRoot, ...flags], {
     cwd: "/",
     env: process.env,

@@ -21,6 +21,7 @@ import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { askToStop } from "#common/process/lifecycle/end-by-force.ts";
+import { flushInChild } from "#common/process/lifecycle/flush-child.ts";
 import { findRuntimeFile, type RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { isRunning } from "#common/process/system/start-ticks.ts";
@@ -173,17 +174,13 @@ export class Survival {
     return [...this.#processes.values()];
   }
 
-  /** Runs sync(1), because a process that waits for a FUSE reply cannot exit. Never rejects. */
+  /** Flushes the mounts whose processes run in this container. Never rejects. */
   async #flush(): Promise<void> {
     const flushes = this.#ownProcesses().map(async ({ mountpoint }) => {
-      const sync = async (flags: readonly string[]): Promise<boolean> => {
-        const child = Bun.spawn(["sync", ...flags, mountpoint], { cwd: "/", stdio: ["ignore", "ignore", "ignore"] });
-        return (await child.exited) === 0;
-      };
-      // First the kernel's cache, then the mount's own.
-      const flushed = sync(["-f"])
-        .then(() => sync([]))
-        .catch(() => false);
+      const flushed = flushInChild(mountpoint, null).then(
+        () => true,
+        () => false,
+      );
       if (!(await withTimeout(flushed, FLUSH_TIMEOUT_MS))) this.#log.warn({ mountpoint }, "a mount is not flushed yet");
     });
     await Promise.all(flushes);

@@ -5,7 +5,7 @@
 import { writeSync } from "node:fs";
 import { constants } from "node:os";
 import { type MountReport, mountReportSchema, REPORT_XATTR } from "#client/control/mount-report.ts";
-import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { CHILD_NAME, sameProgram } from "#common/process/lifecycle/own-command.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { getxattr } from "#ffi/libc/xattr.ts";
@@ -30,7 +30,7 @@ export function printReport(hexPath: string): void {
 }
 
 const CHILD_OPTIONS = {
-  argv0: sameProgram().argv0,
+  argv0: CHILD_NAME,
   cwd: "/",
   stdin: "ignore",
   stdout: "pipe",

@@ -10,7 +10,7 @@ export function mount8StatusOf(failed: ExitStatus): number {
   return failed === ExitStatus.usage ? MOUNT_EX_USAGE : MOUNT_EX_FAIL;
 }
 
-/** mount(8) and umount(8) remove PATH from a helper's environment, but fusermount3, stty and sync must be found. */
+/** mount(8) and umount(8) remove PATH from a helper's environment, but fusermount3, stty and umount must be found. */
 export function restorePath(): void {
   process.env.PATH ??= PATH_DEFAULT;
 }

@@ -10,6 +10,9 @@ export function ownCommand(): [string, ...string[]] {
   return Bun.main.startsWith("/$bunfs/") ? [program] : [program, Bun.main];
 }
 
+/** The argv0 for a child that umount(8)'s helper may start. A copy of the binary can have the helper's name, which takes no commands. */
+export const CHILD_NAME = "kiseki";
+
 export interface Program {
   readonly command: [string, ...string[]];
   /** The name for ps. */
