@@ -11,7 +11,7 @@ KISEKI=kiseki
 KISEKI_SLURM_ROOT=/var/cache/kiseki
 # A failing Prolog or Epilog drains the node, so a bad settings file is only reported. A byte order mark and CRLF are ignored.
 CONF=${KISEKI_SLURM_CONF:-/etc/kiseki/slurm.conf}
-if ! { settings=$(sed -e '1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") && bash -n <<<"$settings"; }; then
+if ! { settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") && bash -n <<<"$settings"; }; then
   say "$CONF: missing, unreadable or not valid bash; using the defaults"
 else
   # Slurm's scripts run with few variables; one that is missing must not end them.
@@ -20,8 +20,11 @@ else
   set -u
 fi
 
+# canonical PATH: resolves the symbolic links of a path that need not exist. BusyBox has no readlink -m.
+canonical() { readlink -f "$1" || printf '%s/%s\n' "$(canonical "$(dirname "$1")")" "$(basename "$1")"; }
+
 # The kernel's mount table has no symbolic links.
-KISEKI_SLURM_ROOT=$(readlink -m "$KISEKI_SLURM_ROOT")
+KISEKI_SLURM_ROOT=$(canonical "$KISEKI_SLURM_ROOT")
 
 if ! [[ ${SLURM_JOB_ID:-} =~ ^[0-9]+$ ]]; then
   say "SLURM_JOB_ID is not set: this script is for Slurm to run"
@@ -34,6 +37,9 @@ JOB_FOLDER=$KISEKI_SLURM_ROOT/job-$SLURM_JOB_ID
 STATE=/run/kiseki-slurm
 JOB_GRANT=$STATE/job-$SLURM_JOB_ID.grant
 JOB_RENEWAL=$STATE/job-$SLURM_JOB_ID.renewal
+
+# write_file OWNER MODE PATH: replaces a file with standard input. The install of uutils cannot do that from a pipe.
+write_file() { rm -f "$3" && (umask 077 && set -C && cat >"$3") && chmod "$2" "$3" && chown "$1" "$3"; }
 
 # has_ended JOB_ID: true only if Slurm says so. Without SLURM_CONF, which slurmd always sets, there is no Slurm to ask.
 has_ended() {
@@ -75,11 +81,21 @@ kiseki_as() {
   local become=()
   [ "$(id -u "$user")" -eq "$(id -u)" ] || become=(setpriv "--reuid=$user" "--regid=$(id -g "$user")" --init-groups)
   # Descriptor 9 is the Prolog's lock, which a daemon must not keep.
-  "${become[@]}" env -i -C / "${settings[@]}" "$KISEKI" "$@" 9>&- </dev/null
+  (cd / && exec "${become[@]}" env -i "${settings[@]}" "$KISEKI" "$@") 9>&- </dev/null
 }
 
 # is_mounted PATH: asks the kernel's table, not the mount, which root may not enter.
 is_mounted() { findmnt --nocanonicalize --types fuse.kiseki --mountpoint "$1" >/dev/null; }
+
+# has_mounts PATH...: whether any filesystem is mounted at or below one of the paths.
+has_mounts() {
+  local target path
+  while read -r _ target _; do
+    printf -v target %b "${target//\\/\\0}"
+    for path; do [[ $target/ != "$path"/* ]] || return 0; done
+  done <<<"$(</proc/self/mounts)"
+  return 1
+}
 
 # is_in_use DIRECTORY: whether a live process has a pool in a job's directory. Overwrites and deletes the pools of dead ones. Also true if that fails.
 is_in_use() {
@@ -97,6 +113,8 @@ clear_folder() {
     # Without a live pool it is a dead mount, or one in bypass mode, which flushes as it ends.
     umount --internal-only --no-canonicalize --lazy "$1.mnt" || return 1
   fi
+  # rm must not enter a mount. BusyBox lacks --one-file-system, and some releases of uutils ignore it.
+  ! has_mounts "$1" "$1.mnt" "$1.run" || return 1
   # With whatever else the job has put there.
-  rm -rf --one-file-system -- "$1" "$1.mnt" "$1.run" "$1.log" "$1.env"
+  rm -rf -- "$1" "$1.mnt" "$1.run" "$1.log" "$1.env"
 }

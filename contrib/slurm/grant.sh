@@ -25,7 +25,7 @@ GRANT_LIFETIME_MAX=2592000
 GRANT_STATE=/var/lib/kiseki-grants
 CONF=${KISEKI_GRANTS_CONF:-/etc/kiseki/grants.conf}
 # A byte order mark and CRLF are ignored.
-settings=$(sed -e '1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") || fail "$CONF: missing or unreadable; start from grants.conf"
+settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") || fail "$CONF: missing or unreadable; start from grants.conf"
 set -a
 eval "$settings"
 set +a
@@ -96,7 +96,7 @@ revoke() {
   done
   rm -f "$SERIALS" "$SERIALS.revoked"
   # Left by jobs whose Epilog never ran. Another Epilog may be deleting the same.
-  find "$GRANT_STATE" -maxdepth 1 -type f -name '[0-9]*@*' -mtime +0 -delete 2>/dev/null || true
+  find "$GRANT_STATE" -maxdepth 1 -type f -name '[0-9]*@*' -mtime +0 -exec rm -f {} + 2>/dev/null || true
 }
 
 case $action in

@@ -45,20 +45,23 @@ for word in "${words[@]}"; do
 done
 [ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}" ] || exit 0
 
-install -d -m 755 "$STATE" "$KISEKI_SLURM_ROOT" || exit 1
-install -m 600 /dev/null "$JOB_STATE.lock" && exec 9<"$JOB_STATE.lock" && flock 9 || exit 1
+mkdir -p "$STATE" "$KISEKI_SLURM_ROOT" && chmod 755 "$STATE" "$KISEKI_SLURM_ROOT" || exit 1
+write_file "$EUID" 600 "$JOB_STATE.lock" </dev/null && exec 9<"$JOB_STATE.lock" && flock 9 || exit 1
 ERRORS=$(mktemp "$JOB_STATE.errors.XXXXXX") || exit 1
 trap 'rm -f "$JOB_STATE.lock" "$ERRORS"' EXIT
 
 as_user() { kiseki_as "$SLURM_JOB_USER" "$JOB_FOLDER" "$@" 2>>"$ERRORS"; }
-install_for_user() { install -o "$SLURM_JOB_USER" -g "$(id -g "$SLURM_JOB_USER")" "$@" 2>>"$ERRORS"; }
+job_owner() { printf '%s:%s\n' "$SLURM_JOB_USER" "$(id -g "$SLURM_JOB_USER")"; }
+write_for_user() { write_file "$(job_owner)" "$@" 2>>"$ERRORS"; }
+# In some releases of uutils, install -d ignores the owner.
+mkdir_for_user() { mkdir -p "$@" && chmod 700 "$@" && chown "$(job_owner)" "$@"; } 2>>"$ERRORS"
 
 create_folder() {
-  install_for_user -d -m 700 "$JOB_FOLDER" && install_for_user -m 600 /dev/null "$JOB_LOG"
+  mkdir_for_user "$JOB_FOLDER" && write_for_user 600 "$JOB_LOG" </dev/null
 }
 
 # tell_job SUFFIX: writes standard input to a file for task-prolog.sh. Only the job's user can read it.
-tell_job() { install_for_user -m 400 /dev/stdin "$JOB_STATE.$1"; }
+tell_job() { write_for_user 400 "$JOB_STATE.$1"; }
 
 # export_to_job NAME=VALUE...: the job's variables. They always include its snapshot, so that its mount never shows live data instead.
 export_to_job() { printf '%s\n' "$@" ${KISEKI_SNAPSHOT:+"KISEKI_SNAPSHOT=$KISEKI_SNAPSHOT"} ${namespace:+"KISEKI_NAMESPACE=$namespace"} | tell_job env; }
@@ -153,7 +156,7 @@ mount_for_job() {
     return 1
   fi
   [ -d "$JOB_FOLDER" ] || create_folder || return 1
-  install_for_user -d -m 700 "$JOB_FOLDER.mnt" "$JOB_FOLDER.run" || return 1
+  mkdir_for_user "$JOB_FOLDER.mnt" "$JOB_FOLDER.run" || return 1
   as_user mount "$JOB_FOLDER.mnt" --log-file "$JOB_LOG" ${pool:+"--cache-pool-id=$pool"} ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
 }
 

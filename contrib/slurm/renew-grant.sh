@@ -15,10 +15,22 @@ PAUSE_MAX_SECONDS=60
 # Slurm does not read this script's output.
 say() { logger --tag kiseki-slurm -- "$*"; }
 
+# seconds_of TIME: converts openssl's "Jan  2 03:04:05 2027 GMT" to seconds since the epoch. Not every variant of date reads that form.
+seconds_of() {
+  local name day hour minute second year months=MarAprMayJunJulAugSepOctNovDecJanFeb
+  IFS=' :' read -r name day hour minute second year _ <<<"$1"
+  # In a year that starts in March, the leap day comes last, and every five months have 153 days.
+  local earlier=${months%"$name"*} days_before_epoch=719469
+  [[ $name != Jan && $name != Feb ]] || year=$((year - 1))
+  local month=$((${#earlier} / 3))
+  local days=$((year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + 10#$day - days_before_epoch))
+  echo $((((days * 24 + 10#$hour) * 60 + 10#$minute) * 60 + 10#$second))
+}
+
 # expiry_of: prints the expiry of the grant on standard input, in seconds since the epoch.
 expiry_of() {
   local end
-  end=$(sed -nE 's/.*"cert": *"([^"]*)".*/\1/p' | sed 's/\\n/\n/g' | openssl x509 -noout -enddate) && date -d "${end#*=}" +%s
+  end=$(sed -nE 's/.*"cert": *"([^"]*)".*/\1/p' | sed 's/\\n/\n/g' | openssl x509 -noout -enddate) && seconds_of "${end#*=}"
 }
 
 # plan: sets the time of the next renewal.
@@ -38,7 +50,7 @@ renew() {
   local grant
   grant=$(ask_issuer issue 2>"$JOB_RENEWAL.errors") && expiry_of <<<"$grant" >/dev/null || return 1
   # By rename, so that no mount reads half a file.
-  install -m 400 /dev/stdin "$JOB_GRANT.new" <<<"$grant" && chown --reference="$JOB_GRANT" "$JOB_GRANT.new" && mv -f "$JOB_GRANT.new" "$JOB_GRANT"
+  write_file "$(stat -c %u:%g "$JOB_GRANT")" 400 "$JOB_GRANT.new" <<<"$grant" && mv -f "$JOB_GRANT.new" "$JOB_GRANT"
 }
 
 umask 077
@@ -50,7 +62,7 @@ while pause $((due - EPOCHSECONDS)); do
   elif has_ended "$SLURM_JOB_ID"; then
     exit 0
   else
-    say "the grant of job $SLURM_JOB_ID was not renewed, and its expiry is $(date -d "@$expiry" -Iseconds): $(tail -n 1 "$JOB_RENEWAL.errors")"
+    say "the grant of job $SLURM_JOB_ID was not renewed, and its expiry is $(printf '%(%FT%T%z)T' "$expiry"): $(tail -n 1 "$JOB_RENEWAL.errors")"
     # Attempts are most frequent around the expiry, and go on after it: a mount keeps its data for a late grant.
     left=$((expiry - EPOCHSECONDS))
     pause $((${left#-} / 4))

@@ -2,6 +2,7 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { cleanUp, run } from "../support/harness.ts";
 import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
@@ -339,6 +340,42 @@ test("[GRANT-4] a user without credentials runs jobs with grants, which end with
   const [plain, mounted] = [await slurm.submit("sbatch --wrap 'echo ran'"), await slurm.submit(SUBMIT_MOUNTED)];
   expect(await slurm.result(plain)).toMatchObject({ state: "COMPLETED", output: expect.stringMatching(/starts without a grant\nran$/) });
   expect(await slurm.result(mounted)).toMatchObject({ state: "FAILED", output: expect.stringContaining("cannot start without its grant") });
+});
+
+test.each(VARIANTS)("with the programs of %s, a job gets its grant, data and mount, and no other filesystem is wiped", async (variant) => {
+  // The scripts' PATH starts with this directory.
+  await slurm.ok(`mount -t tmpfs -o mode=755 tmpfs /usr/local/sbin; ${linkPrograms(variant, "/usr/local/sbin")}`);
+  try {
+    const issuer = `KISEKI_CREDENTIALS=/etc/kiseki/acme.json GRANT_CA=/run/storage/pki GRANT_MARGIN=0 GRANT_LIFETIME_MAX=16`;
+    await slurm.ok("cat > /etc/kiseki/grants.conf", `\ufeff${CONNECTION} ${issuer}\r\nnamespaces_of_job() { echo default; }\n`);
+    await slurm.ok(`cat > ${CONF}`, `\ufeff${CONNECTION} KISEKI_SLURM_GRANT_COMMAND='${SCRIPTS}/grant.sh compute1'\r\n`);
+    const untilRenewed = `first=$(cat $KISEKI_CREDENTIALS); while [ "$(cat $KISEKI_CREDENTIALS)" = "$first" ]; do sleep 0.2; done`;
+    const script = `${untilRenewed}; stat -c "%U:%G %a" $KISEKI_CREDENTIALS $KISEKI_CACHE_DIR; ./mounted.sh`;
+    // With a namespace, the Prolog writes the job's variables twice.
+    const job = await slurm.submit(`sbatch --comment 'kiseki-mount kiseki:/train kiseki-namespace:default' --wrap '${script}'`);
+    expect(await slurm.result(job)).toMatchObject({ state: "COMPLETED", output: `jobuser:jobuser 400\njobuser:jobuser 700\n${READ}` });
+    expect(await checkpointOf(job)).toBe("saved;");
+    expect(await slurm.ok("kiseki tenant grants acme --ca /run/storage/pki --json")).not.toContain('"revoked":false');
+
+    await slurm.ok("install -D -o jobuser -m 600 /etc/kiseki/acme.json ~jobuser/.config/kiseki/acme.json");
+    await configure("KISEKI_SLURM_EPILOG_TIMEOUT=1", "KISEKI_SLURM_ROOT='/var/run/new 1/cache'");
+    expect(await byHand("prolog.sh", 9100, "kiseki-mount")).toMatchObject({ status: 0, stderr: "" });
+    const other = "'/run/new 1/cache/job-9100.run/other'";
+    await slurm.ok(`mkdir ${other}; mount -t tmpfs tmpfs ${other}; echo kept > ${other}/file`);
+    expect((await byHand("epilog.sh", 9100)).status).toBe(1);
+    expect(await slurm.ok(`cat ${other}/file; umount ${other}`)).toBe("kept");
+    expect((await byHand("epilog.sh", 9100)).status).toBe(0);
+    await slurm.ok("rmdir '/run/new 1/cache' '/run/new 1'");
+  } finally {
+    await slurm.ok("umount /usr/local/sbin");
+  }
+});
+
+test("renew-grant.sh reads openssl's times in every month", async () => {
+  const months = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+  const times = [2027, 2028, 2100].flatMap((year) => months.map((month) => `${month}  9 08:09:59 ${year} GMT`));
+  const script = `eval "$(sed -n '/^seconds_of/,/^}/p' ${SCRIPTS}/renew-grant.sh)"; while read -r time; do seconds_of "$time"; done`;
+  expect(await slurm.ok(script, `${times.join("\n")}\n`)).toBe(times.map((time) => Date.parse(time) / 1_000).join("\n"));
 });
 
 test("[HOST-3] shellcheck accepts the scripts", async () => {
