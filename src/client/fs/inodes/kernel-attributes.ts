@@ -82,6 +82,7 @@ export class KernelAttributes implements AttributesView {
     if (isSameAccess(access, this.#access ?? this.#file)) return;
     this.#access = { mode: access.mode, uid: access.uid, gid: access.gid };
     this.#isAccessConfirmed = false;
+    this.#hasForeignAccess = true;
   }
 
   confirmAccess(access: Access): void {

@@ -34,7 +34,6 @@ export function recheckOpen({ vfs, request, replies, hasAcls }: OperationContext
     if (status === null || (hasAcls && (attr.aclSummary ?? 0) !== 0)) return group || others;
     return gid === file.gid || status("Groups").includes(String(file.gid)) ? group : others;
   };
-  if (mayBeAllowed(view.shown)) return;
   // The cached attributes lack a change that another mount still buffers.
   return after(vfs.getattr(ino), (attr) => {
     if (!mayBeAllowed(attr)) throw new FsError("EACCES");
