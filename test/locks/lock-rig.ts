@@ -12,6 +12,7 @@ import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
 import type { LockSession } from "#node/coherence/locks/member.ts";
 import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
 import { ServiceTime } from "#node/coherence/sessions/service-time.ts";
+import { LEASE_MARGIN_MS } from "#node/coherence/sessions/session.ts";
 
 const NS = "default";
 const STEP_MS = 100;
@@ -135,6 +136,10 @@ export class LockMount implements LockSession {
     this.beforeResponse = null;
     await beforeResponse?.();
     return response;
+  }
+
+  get leaseLeftMs(): number {
+    return this.silentSinceMs + LEASE_MS + LEASE_MARGIN_MS - performance.now();
   }
 
   get silentSinceMs(): number {

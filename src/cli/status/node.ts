@@ -63,6 +63,12 @@ async function chunkServersOf(node: NodeClient): Promise<{ address: string }[]> 
   }
 }
 
+function recoveryLines({ tenant, recovery }: NodeStatus["tenants"][number]): string[] {
+  if (recovery === undefined) return [];
+  const back = `${humanCount(recovery.returned)} of ${counted(recovery.expected, "client")} back`;
+  return [`  recovery ${printable(tenant)}: ${back}; ${humanSeconds(Math.ceil(recovery.leftMs / 1_000))} left unless more return`];
+}
+
 const HEADER: Row = ["TENANT", "STORED", "LIMIT", "FILES AND DIRECTORIES", "NAMESPACES", "CLIENTS", "LEASES"];
 
 export function linesOf({ address, version, upMs, problems, totalBytes, freeBytes, tenants, rewriteGainBytes }: NodeStatus): string[] {
@@ -75,6 +81,7 @@ export function linesOf({ address, version, upMs, problems, totalBytes, freeByte
     ...(rewriteGainBytes === undefined
       ? []
       : [`  advice   a start with --rewrite-metadata would shrink the databases by ${humanBytes(rewriteGainBytes)}`]),
+    ...tenants.flatMap(recoveryLines),
     ...columns([
       HEADER,
       ...tenants.map(({ tenant, bytes, inodes, limitBytes, namespaces, clients, leases }) => [

@@ -57,6 +57,7 @@ export const FEATURES: FeatureTable = {
   glimpses: { ops: ["rangeGlimpse"], since: "0.6.0", description: "the size of a shared file without a flush" },
   "rewrite-advice": { ops: [], since: "0.7.0", description: "telling when a rewrite of its databases pays" },
   "lease-counts": { ops: [], since: "0.7.0", description: "counting the leases of a tenant" },
+  "recovery-progress": { ops: [], since: "0.8.0", description: "counting the mounts that are back after a failover" },
   reclaims: { ops: [], since: "0.8.0", description: "telling a reclaim of leases from a change" },
   "list-filters": { ops: [], since: "0.7.0", description: "listing selected entries and snapshots" },
   "stop-notice": { ops: ["stopping"], since: "0.5.0", description: "syncing before the node stops" },

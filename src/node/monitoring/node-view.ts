@@ -35,7 +35,7 @@ export interface ViewedNode {
   readonly version: string;
   readonly cluster: string;
   readonly tenants: ReadonlyMap<string, Tenant>;
-  readonly sessions: Pick<Sessions, "all" | "describe">;
+  readonly sessions: Pick<Sessions, "all" | "describe" | "recoveryProgress">;
   readonly grants: Pick<GrantCounts, "of" | "refresh">;
   /** Its chunk servers in child processes. The next two are of its own process. */
   readonly servers: ViewedServers;
@@ -212,8 +212,14 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
       namespaces,
       clients: clients.filter((client) => client === name).length,
       leases,
+      ...recoveryOf(node, name),
     })),
   };
+}
+
+function recoveryOf({ sessions }: ViewedNode, tenant: string): Pick<ResponseOf<"nodeStatus">["tenants"][number], "recovery"> {
+  const recovery = sessions.recoveryProgress(tenant);
+  return recovery === null ? {} : { recovery };
 }
 
 /** A node's name in its cluster, and each tenant's owner, if any. */

@@ -80,6 +80,11 @@ export class AdmissionControl {
     return this.#total;
   }
 
+  /** Whether any connection waits for its hello to be served. */
+  get hasQueue(): boolean {
+    return this.#pendingTotal > 0;
+  }
+
   /** Returns the reason to refuse a new connection. null admits it: call `left` when it closes. */
   refusal(remoteAddress: string): string | null {
     const host = hostOf(remoteAddress);

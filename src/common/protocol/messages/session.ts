@@ -96,6 +96,8 @@ const tenantStatus = struct({
   clients: count,
   /** Only with the flag "lease-counts". */
   leases: optional(count),
+  /** Only with the flag "recovery-progress", and while the node waits for sessions. `leftMs` holds if no further one returns. */
+  recovery: optional(struct({ returned: count, expected: count, leftMs: count })),
 });
 
 export const SESSION_OPS = {

@@ -7,11 +7,10 @@
  *   marked                     reclaims nothing
  */
 import { LEASE_MS } from "#common/protocol/limits.ts";
+import { GRACE_MS } from "../sessions/recovery.ts";
 import type { ServiceTime } from "../sessions/service-time.ts";
 import type { LockSession } from "./member.ts";
 
-/** A client reconnects every 2 s, and its machine may be busy. Shorter than a request's timeout, so that a lock call waits and does not fail. */
-const GRACE_MS = 15_000;
 /** Files remembered for late sessions, some 100 bytes each. Beyond this they reclaim nothing. */
 const GRANTED_FILES_MAX = 65_536;
 

@@ -1,13 +1,12 @@
 /** The lock state of one session. */
-import { LEASE_MS, LOCK_FILES_MAX } from "#common/protocol/limits.ts";
+import { LOCK_FILES_MAX } from "#common/protocol/limits.ts";
 import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
-
-/** Far more than the clock drift between two machines. */
-const LEASE_MARGIN_MS = 200;
 
 export interface LockSession {
   readonly id: Uint8Array;
   readonly silentSinceMs: number;
+  /** See Session.leaseLeftMs. */
+  readonly leaseLeftMs: number;
   readonly ended: boolean;
   /** It has been silent for so long that nothing waits for it after a restart. */
   readonly isDormant: boolean;
@@ -66,6 +65,6 @@ export class Member<File = unknown> {
   /** Time until its locks can be revoked. */
   leaseLeftMs(): number {
     if (this.session.ended) return 0;
-    return this.session.silentSinceMs + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+    return this.session.leaseLeftMs;
   }
 }

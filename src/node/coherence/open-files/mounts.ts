@@ -1,9 +1,8 @@
 /** The sessions of one tenant that report their open files, and those of the node's previous run that have not reported yet. */
+import { GRACE_MS } from "../sessions/recovery.ts";
 import type { ServiceTime } from "../sessions/service-time.ts";
 import type { Session } from "../sessions/session.ts";
 
-/** After a restart or failover, every deleted file is kept for this long unless all mounts are back: the same grace period as for locks. */
-const GRACE_MS = 15_000;
 /** Interval at which absent sessions are checked. */
 const CHECK_MS = 500;
 /** A session that has not introduced itself as a mount after so many checks with a connection is a command or a staging daemon. */
@@ -37,7 +36,7 @@ export class Mounts {
   }
 
   /** The node has started to serve the tenant, and has found these sessions in its store. */
-  awaitReturn(sessions: Iterable<Session>, service: ServiceTime): void {
+  awaitReturn(sessions: Iterable<Session>, service: ServiceTime, isRestarting: () => boolean): void {
     for (const session of sessions) {
       if (session.state.phase !== "expired") this.#absent.set(session, 0);
       if (!session.isDormant) this.#graceFor.add(session);
@@ -49,7 +48,8 @@ export class Mounts {
     const timer = setInterval(() => {
       for (const [session, checks] of this.#absent) {
         if (neverReports(session, checks)) this.stopAwaiting(session);
-        else if (session.meta !== null) this.#absent.set(session, checks + 1);
+        // A mount's introduction can queue behind the other mounts' hellos.
+        else if (session.meta !== null && (checks === 0 || !isRestarting())) this.#absent.set(session, checks + 1);
       }
       // Sessions that have ended and are still awaited have moved to another node.
       if (this.#absent.keys().every(({ ended }) => ended)) return clearInterval(timer);

@@ -6,21 +6,25 @@
  *   hands the tenant over, or lacks its lease in etcd
  *   holds back the client's connection
  *   shuts down; the node's next run then decides about the client
+ *
+ * A timer that is due also waits while the client may still be on its way back (recoveries.ts).
  */
 
 /** A shorter stall cannot end a lease, because a client sends a heartbeat after a third of it. */
 const STALL_MS = 3_000;
 /** A running timer looks for interruptions this often. */
-const CHECK_MS = 1_000;
+export const CHECK_MS = 1_000;
 
 export class ServiceTime {
   readonly #isServed: () => boolean;
   readonly #stopping: AbortSignal | undefined;
+  readonly #isExcused: (() => boolean) | undefined;
   #checkedAtMs = performance.now();
   #resumedAtMs = Number.NEGATIVE_INFINITY;
   #servedMs = 0;
 
-  constructor(isServed: () => boolean, stopping?: AbortSignal) {
+  constructor(isServed: () => boolean, stopping?: AbortSignal, isExcused?: () => boolean) {
+    this.#isExcused = isExcused;
     this.#isServed = isServed;
     this.#stopping = stopping;
   }
@@ -43,8 +47,9 @@ export class ServiceTime {
     const tick = (): void => {
       if (this.#stopping?.aborted === true) return;
       this.check();
-      if (this.#servedMs >= dueMs) onDue();
-      else timer = schedule();
+      if (this.#servedMs < dueMs) timer = schedule();
+      else if (this.#isExcused?.() === true) timer = setTimeout(tick, CHECK_MS).unref();
+      else onDue();
     };
     let timer = schedule();
     return () => clearTimeout(timer);

@@ -36,7 +36,10 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
   connection.greeted = { tenant, session, sessionId: sessionId.slice(), access };
   if (session !== null && grant !== null) session.grant = grant;
   if (session !== null) session.about.version = request.clientVersion;
-  if (role === "meta") session?.greeted(request.offer?.features ?? [], resumed);
+  if (role === "meta" && session !== null) {
+    session.greeted(request.offer?.features ?? [], resumed);
+    services.sessions.noteArrival(session, services.admission.hasQueue);
+  }
   frames.greeted(requestQueues(tenantQueue, session ?? connection, grant?.scope));
   const inScope = (): Promise<StoreState> =>
     storeState(services, tenant, { ...request, namespaces: request.namespaces.filter((ns) => access?.mayRead(ns) ?? true) });

@@ -36,7 +36,7 @@ export interface NodeServices {
   readonly settings: FileHost;
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
-  readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
+  readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft" | "hasQueue">;
   readonly policy: Pick<PolicyStore, "effective" | "unset">;
   readonly collector: Pick<GarbageCollector, "sweepPart">;
   readonly spare: SpareSpace;
