@@ -73,6 +73,8 @@ export interface RejectedCertificate {
 }
 
 export interface ListenOptions {
+  /** Whether the heartbeats of connected clients are queueing. New connections then wait. */
+  readonly hasBacklog?: (() => boolean) | undefined;
   readonly host: string;
   /** 0 takes any free port; see Listener.port. */
   readonly port: number;

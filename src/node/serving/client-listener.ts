@@ -21,6 +21,8 @@ export interface ListenerParts {
   readonly admission: AdmissionControl;
   readonly audit: Pick<AuditLog, "write">;
   readonly stopping: AbortSignal;
+  /** See ListenOptions. */
+  readonly hasBacklog?: () => boolean;
 }
 
 export interface ClientHandler extends Required<Pick<FrameHandler, "handle" | "onResponded">> {
@@ -68,12 +70,13 @@ export class ClientListener<Handler extends ClientHandler> {
 
   /** @throws Error with the system's code */
   async listen(port: number, tls: TlsIdentity, host = this.#parts.host): Promise<void> {
-    const { transport, admission, audit } = this.#parts;
+    const { transport, admission, audit, hasBacklog } = this.#parts;
     this.#listener = await transport.listen(
       {
         host,
         port,
         tls,
+        hasBacklog,
         onRejected: (remoteAddress, reason, certificate) => {
           admission.logRejection(remoteAddress, certificate === undefined ? reason : `${reason} (serial ${certificate.serial})`);
           const who: AuditedPeer = {

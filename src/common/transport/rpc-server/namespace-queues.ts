@@ -173,6 +173,10 @@ export class NamespaceQueue implements WorkQueue {
     return this.#queues.run(this, work);
   }
 
+  get length(): number {
+    return this.#waiting.size;
+  }
+
   /** Charges time that was spent outside run(), and that the tenant has already paid for. */
   charge(ms: number): void {
     this.#queues.charge(this, ms);

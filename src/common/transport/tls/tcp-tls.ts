@@ -14,6 +14,7 @@ import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import type { Connection, ConnectOptions, Listener, ListenOptions, TlsIdentity, Transport } from "../transport.ts";
+import { HandshakeQueue } from "./handshake-queue.ts";
 import { replacedCaText } from "./replaced-ca.ts";
 import { TlsConnection } from "./tcp-tls-connection.ts";
 import { isNode, peerOf, verifyErrorText } from "./tcp-tls-identity.ts";
@@ -77,6 +78,7 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
     options.onRejected?.(`${socket.remoteAddress}:${socket.remotePort}`, reason, rejected);
     socket.terminate();
   };
+  const handshakes = new HandshakeQueue(options.hasBacklog);
   const listener: TCPSocketListener<ServerSocketState> = Bun.listen<ServerSocketState>({
     hostname: options.host,
     port: options.port,
@@ -94,6 +96,7 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
         const handshakeTimer = setTimeout(() => reject(socket, "no TLS handshake in time"), HANDSHAKE_TIMEOUT_MS);
         handshakeTimer.unref();
         socket.data = { connection: null, handshakeTimer, error: null, isIn: true, remoteAddress };
+        handshakes.add(socket);
       },
       handshake(socket, success, error) {
         clearTimeout(socket.data.handshakeTimer);
@@ -114,6 +117,7 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
       ...TO_CONNECTION,
       close(socket, error) {
         clearTimeout(socket.data.handshakeTimer);
+        if (socket.data.connection === null) handshakes.remove(socket);
         if (socket.data.isIn) options.onLeft?.(socket.data.remoteAddress);
         socket.data.connection?.ended(socket.data.error ?? error?.message ?? "closed by the peer");
       },

@@ -22,7 +22,8 @@ export class NodeListener extends ClientListener<ClientConnection> {
     { transport, host, logger }: Pick<ListenerParts, "transport" | "host" | "logger">,
     stopping: AbortSignal,
   ) {
-    super({ transport, host, logger, admission: node.admission, audit: node.audit, stopping }, (connection) => this.#accept(connection));
+    const hasBacklog = (): boolean => node.scheduler.hasBacklog;
+    super({ transport, host, logger, admission: node.admission, audit: node.audit, stopping, hasBacklog }, (connection) => this.#accept(connection));
     this.#node = node;
     this.#logger = logger;
   }
