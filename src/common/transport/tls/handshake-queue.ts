@@ -8,7 +8,7 @@
 /** A new client takes about 3 ms of the thread. Each iteration of the event loop admits so few that connected clients hardly wait. */
 const STARTS_PER_ITERATION = 2;
 /** A backlog stops handshakes for at most this many iterations in a row, so that no tenant can lock out the others. */
-const HELD_ITERATIONS_MAX = 32;
+const HELD_ITERATIONS_MAX = 64;
 
 export interface PausableSocket {
   pause(): void;
@@ -35,10 +35,11 @@ export class HandshakeQueue {
     this.#schedule();
   }
 
-  /** Forgets a socket that has closed before its handshake. Such a socket is usually the oldest, so the search is short. */
-  remove(socket: PausableSocket): void {
+  /** Forgets a socket that has closed, and returns whether it was still waiting. It is usually the oldest, so the search is short. */
+  remove(socket: PausableSocket): boolean {
     const index = this.#waiting.indexOf(socket);
     if (index >= 0) this.#waiting.splice(index, 1);
+    return index >= 0;
   }
 
   #schedule(): void {

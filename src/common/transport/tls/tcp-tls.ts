@@ -100,6 +100,8 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
       },
       handshake(socket, success, error) {
         clearTimeout(socket.data.handshakeTimer);
+        // A client that gives up waiting was not refused.
+        if (!success && handshakes.remove(socket)) return socket.terminate();
         const certificate = socket.getPeerX509Certificate();
         if (!success || error !== null || !socket.authorized) {
           const replaced = replacedCaText("node", options.tls.ca, certificate);

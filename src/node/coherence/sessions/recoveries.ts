@@ -25,7 +25,8 @@ type SessionRecovery = Recovery<RecoveringSession>;
 export class Recoveries {
   readonly #sessions: () => Iterable<RecoveringSession>;
   #restart: SessionRecovery | null = null;
-  #lastOutage: SessionRecovery | null = null;
+  /** The latest first. Those that are over are removed when another starts. */
+  #outages: SessionRecovery[] = [];
   /** The recovery that each silent session has joined. */
   readonly #joined = new WeakMap<RecoveringSession, SessionRecovery>();
   #lastHeardMs = performance.now();
@@ -40,7 +41,7 @@ export class Recoveries {
   }
 
   get progress(): ReturnType<SessionRecovery["progress"]> {
-    return this.#restart?.progress(GRACE_MS) ?? this.#lastOutage?.progress(0) ?? null;
+    return this.#restart?.progress(GRACE_MS) ?? this.#outages[0]?.progress(0) ?? null;
   }
 
   awaitRestart(sessions: readonly RecoveringSession[]): void {
@@ -49,25 +50,23 @@ export class Recoveries {
 
   /** Call it for the hello of a metadata connection. Returns whether the recovery from a restart has advanced. */
   noteHello(session: RecoveringSession): boolean {
+    for (const outage of this.#outages) if (outage.isExtended) outage.noteHello(session);
     if (this.#restart === null) return false;
     const isFirst = this.#restart.noteReached();
-    if (this.#joined.get(session) === this.#restart) this.#joined.delete(session);
-    return this.#restart.noteArrival(session) || isFirst;
+    this.#joined.delete(session);
+    return this.#restart.noteHello(session) || isFirst;
   }
 
   /** Call it for each request, before the session's lastHeardMs changes. */
   noteHeard(session: RecoveringSession): void {
     this.#lastHeardMs = performance.now();
     if (this.#lastHeardMs - session.lastHeardMs > SILENCE_MS) this.#noteReturn(session);
-    this.#lastOutage?.noteReached();
+    this.#outages[0]?.noteReached();
   }
 
   #noteReturn(session: RecoveringSession): void {
     if (!this.#joined.has(session)) this.#startOutage(session, this.#silentWith(session));
-    const recovery = this.#joined.get(session);
-    // After a restart, a session can declare nothing until it has a metadata connection.
-    if (recovery === this.#restart) return;
-    recovery?.noteArrival(session);
+    this.#joined.get(session)?.noteRequest(session);
     this.#joined.delete(session);
   }
 
@@ -83,12 +82,18 @@ export class Recoveries {
       // The kernel closes the connection of a process that ends. Only a fault of the network leaves several open and silent.
       if (silent.filter(isListenedTo).length > 1) this.#startOutage(session, silent);
     }
-    return this.isRestarting || this.#joined.get(session)?.holdsTimers === true;
+    return this.#recoveriesOf(session).some(({ holdsTimers }) => holdsTimers);
   }
 
   /** Whether the session may be in a queue that is advancing. */
   isQueued(session: RecoveringSession): boolean {
-    return this.#joined.get(session)?.isExtended === true;
+    return this.#recoveriesOf(session).some(({ isExtended }) => isExtended);
+  }
+
+  /** A session stays a member after its return, because it may have to queue again. */
+  #recoveriesOf(session: RecoveringSession): SessionRecovery[] {
+    const all = [this.#joined.get(session), this.#restart, ...this.#outages];
+    return all.filter((recovery): recovery is SessionRecovery => recovery?.includes(session) === true);
   }
 
   /** The sessions without a recovery that fell silent at about the same time as this one, which is among them. */
@@ -101,8 +106,8 @@ export class Recoveries {
 
   #startOutage({ lastHeardMs }: RecoveringSession, silent: readonly RecoveringSession[]): void {
     if (silent.length < 2) return;
-    this.#lastOutage?.noteReached();
-    this.#lastOutage = this.#start(silent, lastHeardMs);
+    this.#outages[0]?.noteReached();
+    this.#outages = [this.#start(silent, lastHeardMs), ...this.#outages.filter(({ isExtended }) => isExtended)];
   }
 
   #start(sessions: readonly RecoveringSession[], lostAtMs: number): SessionRecovery {

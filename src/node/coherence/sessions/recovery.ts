@@ -2,7 +2,8 @@
  * Sessions that lost the node together, and return one after the other. While they keep arriving, the others may be in the same queue,
  * so no timer ends against them. Lustre extends its recovery window in the same way. recoveries.ts decides when a recovery starts.
  *
- * Each session arrives once, so a client that keeps reconnecting prolongs nothing.
+ * A session extends the recovery with its first request and its first hello, since that request may come late from a connection that the
+ * client has given up. A client that keeps reconnecting prolongs nothing.
  */
 
 /** After a restart or failover, mounts get at least this time to reclaim their locks and open files. Each reconnects within 2 s, but may be busy. */
@@ -21,17 +22,23 @@ const RECOVERY_MAX_MS = 240_000;
 
 export class Recovery<Member> {
   readonly #absent: Set<Member>;
-  readonly #expected: number;
+  readonly #withoutHello: Set<Member>;
+  readonly #members: ReadonlySet<Member>;
   readonly #lostAtMs: number;
   readonly #startedAtMs = performance.now();
   #extendedUntilMs = Number.NEGATIVE_INFINITY;
   #isReached = false;
 
   /** @param lostAtMs the performance.now() since which the members may have been trying to reach the node */
-  constructor(members: Iterable<Member>, lostAtMs: number) {
+  constructor(members: readonly Member[], lostAtMs: number) {
     this.#absent = new Set(members);
-    this.#expected = this.#absent.size;
+    this.#withoutHello = new Set(members);
+    this.#members = new Set(members);
     this.#lostAtMs = lostAtMs;
+  }
+
+  includes(member: Member): boolean {
+    return this.#members.has(member);
   }
 
   /** Whether sessions have arrived so recently that more may follow. */
@@ -49,7 +56,7 @@ export class Recovery<Member> {
     const untilMs = Math.max(this.#extendedUntilMs, this.#startedAtMs + (this.#isReached ? minimumMs : UNREACHED_MAX_MS));
     const leftMs = Math.ceil(untilMs - performance.now());
     if (leftMs <= 0 || this.#absent.size === 0) return null;
-    return { returned: this.#expected - this.#absent.size, expected: this.#expected, leftMs };
+    return { returned: this.#members.size - this.#absent.size, expected: this.#members.size, leftMs };
   }
 
   /** Records that some client of the tenant was heard. Returns whether it is the first. */
@@ -59,11 +66,16 @@ export class Recovery<Member> {
     return isFirst;
   }
 
-  /** Returns whether the member was absent. */
-  noteArrival(member: Member): boolean {
-    const wasAbsent = this.#absent.delete(member);
-    if (wasAbsent) this.extend();
-    return wasAbsent;
+  noteRequest(member: Member): void {
+    if (this.#absent.delete(member)) this.extend();
+  }
+
+  /** Returns whether this is a member's first hello. */
+  noteHello(member: Member): boolean {
+    this.#absent.delete(member);
+    const isFirst = this.#withoutHello.delete(member);
+    if (isFirst) this.extend();
+    return isFirst;
   }
 
   /** Gives the next session time to arrive. */
