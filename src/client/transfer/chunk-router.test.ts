@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import { NodeError, TransportError } from "#common/protocol/errors.ts";
-import { attemptMs, ChunkRouter } from "./chunk-router.ts";
+import { attemptMs, ChunkRouter, type Transfer } from "./chunk-router.ts";
 import { TransferCounts } from "./transfer-counts.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -17,6 +17,8 @@ let log: string[];
 let faults: Map<string, Error | "hangs">;
 let unreachable: Set<string>;
 let asked: string[];
+/** The time until a server responds. */
+let delayMs: (address: string) => number;
 
 function start(servers: number): string[] {
   const addresses = Array.from({ length: servers }, (_, i) => `node${i}:1`);
@@ -26,6 +28,7 @@ function start(servers: number): string[] {
 
 beforeEach(() => {
   jest.useFakeTimers();
+  delayMs = () => 0;
   [counts, log, faults, unreachable, asked] = [new TransferCounts(), [], new Map(), new Set(), []];
   router = new ChunkRouter({
     workers: 4,
@@ -48,11 +51,14 @@ async function pass(ms: number): Promise<void> {
   }
 }
 
+const transferOf = (id: Uint8Array | null): Transfer => ({ id, kind: id === null ? "large writes" : "large reads" });
+
 /** Returns who served it. @param id null: a put */
 function transfer(id: Uint8Array | null): Promise<string> {
-  return router.run(id, TIMEOUT_MS, async (route, leftMs) => {
+  return router.run(transferOf(id), TIMEOUT_MS, async (route, leftMs) => {
     const address = route.server ?? OWNER;
     asked.push(address);
+    await pass(delayMs(address));
     const fault = faults.get(address);
     if (fault instanceof Error) throw fault;
     if (fault === undefined) return address;
@@ -129,7 +135,7 @@ test("behind a slow link, a transfer gets more than half its time at a server", 
   start(6);
   const timeouts: number[] = [];
   for (const ms of [10_000, 18_000, 0]) {
-    await router.run(null, TIMEOUT_MS, (route, leftMs) => {
+    await router.run(transferOf(null), TIMEOUT_MS, (route, leftMs) => {
       timeouts.push(Math.round(attemptMs(route, leftMs)));
       return pass(ms);
     });
@@ -204,9 +210,146 @@ test("over_quota pauses uploads to a server only if the owner disagrees, and at 
 
 test("a server's failure after the deadline is a timeout, which a waiting mount retries", async () => {
   start(3);
-  const frozen = router.run(null, TIMEOUT_MS, async () => {
+  const frozen = router.run(transferOf(null), TIMEOUT_MS, async () => {
     await pass(TIMEOUT_MS);
     throw new TransportError("unreachable", "the node is silent");
   });
   expect(await frozen.catch(({ kind, message }) => [kind, message])).toEqual(["timeout", "the node is silent"]);
+});
+
+/** Three nodes without child processes. Returns their names as transfer() does. */
+function startNodes(): string[] {
+  const [owner, ...others] = start(3);
+  router.owner = owner;
+  return [OWNER, ...others];
+}
+
+function slowDown(servers: readonly string[], ms = 3_000): void {
+  delayMs = (address) => (servers.includes(address) ? ms : 10);
+}
+
+test.each([
+  ["server", 1, 3_000],
+  ["server", 1, 500],
+  ["owner", 0, 3_000],
+])("[CLUSTER-11] a slow %s (%d, %d ms) loses its reads and writes, is logged, and regains them", async (_, index, ms) => {
+  const slow = startNodes()[index];
+  const before = await all(IDS);
+  slowDown([slow], ms);
+  const during = await all(IDS);
+  // A transfer counts only if another server has had one since the last.
+  const visits = during.filter((server, i) => server !== during[i - 1]);
+  expect([times(visits, slow), times(await puts(90), slow)]).toEqual([3, 3]);
+  expect(during.filter((server, i) => server !== before[i]).length).toBe(times(before, slow) - times(during, slow));
+  await pass(8 * ms);
+  expect(times(await puts(90), slow)).toBe(1);
+  slowDown([]);
+  await pass(8 * ms);
+  expect(await all(IDS)).toEqual(before);
+  expect(times(await puts(90), slow)).toBe(30);
+  expect(log.map((line) => line.replace(`chunk server node${index}:1 `, ""))).toEqual([
+    `is skipped for large reads while it is slow: ${ms} ms, compared with 10 ms at other servers`,
+    `is skipped for large writes while it is slow: ${ms} ms, compared with 10 ms at other servers`,
+    "has its share of large reads again",
+    "has its share of large writes again",
+  ]);
+});
+
+test.each([
+  [2, 3],
+  [4, 12],
+])("[CLUSTER-11] %d slow servers of %d all lose their shares", async (count, total) => {
+  const slow = start(total).slice(0, count);
+  slowDown(slow);
+  await puts(5 * total);
+  expect((await puts(60)).filter((server) => slow.includes(server))).toEqual([]);
+});
+
+test("a server that is slow for every third write loses its writes, and keeps its reads", async () => {
+  const [slow] = start(3);
+  const before = await all(IDS);
+  let count = 0;
+  delayMs = (address) => (address === slow && ++count % 3 === 0 ? 3_000 : 10);
+  expect(times(await puts(90), slow)).toBe(9);
+  slowDown([]);
+  expect(await all(IDS)).toEqual(before);
+});
+
+test("[CLUSTER-11] nobody is avoided if all servers become slow, recover, or have slow cache misses", async () => {
+  startNodes();
+  let count = 0;
+  for (delayMs of [() => 10, () => 3_000, () => 10, () => (++count % 4 === 0 ? 3_000 : 1)]) {
+    await all([...new Array(10).fill(IDS[0]), ...IDS]);
+    await puts(60);
+  }
+  expect([counts.get("detours"), log]).toEqual([0, []]);
+});
+
+test("a slow server regains its share when the others are as slow", async () => {
+  const servers = start(3);
+  slowDown([servers[0]]);
+  await puts(30);
+  slowDown(servers);
+  await puts(12);
+  expect(times(await puts(30), servers[0])).toBe(10);
+});
+
+test("concurrent transfers count as one stall, their wait for a Worker does not count, and only one is a trial", async () => {
+  const [slow] = start(3);
+  const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+  const put = () =>
+    router.run(transferOf(null), TIMEOUT_MS, async ({ server }, _, onDequeued) => {
+      await sleep(3_000);
+      onDequeued?.();
+      await sleep(server === slow ? 3_000 : 100);
+      return server;
+    });
+  const shares: number[] = [];
+  for (let round = 0; round < 7; round++) {
+    const [served] = await Promise.all([Promise.all(Array.from({ length: 30 }, put)), pass(11_000)]);
+    shares.push(times(served, slow));
+  }
+  expect(shares).toEqual([10, 10, 10, 0, 0, 1, 0]);
+});
+
+test.each([0, 25_000, TIMEOUT_MS])("other nodes serve the chunks of an owner whose store fails after %d ms", async (ms) => {
+  startNodes();
+  const before = await all(IDS);
+  asked = [];
+  slowDown([OWNER], ms);
+  faults.set(OWNER, new NodeError("io", "no store"));
+  expect([...(await puts(30)), ...(await all(IDS))]).not.toContain(OWNER);
+  expect([times(asked, OWNER), log]).toEqual([1, ["chunk server node0:1 is skipped until it responds again: no store"]]);
+  slowDown([]);
+  faults.clear();
+  await pass(60_000);
+  expect(await all(IDS)).toEqual(before);
+});
+
+test("a chunk reaches another host although the owner and its many child processes lack the store", async () => {
+  const children = Array.from({ length: 16 }, (_, i) => `a:${i + 2}`);
+  router.setServers([...children, "b:2"].map((address) => ({ name: address, address, takesUploads: true })));
+  router.owner = "a:1";
+  await puts(17);
+  for (const address of [OWNER, ...children]) faults.set(address, new NodeError("io"));
+  expect(new Set(await all(IDS))).toEqual(new Set(["b:2"]));
+});
+
+test("the retry of a timeout at the owner goes to another server", async () => {
+  startNodes();
+  const id = IDS[(await all(IDS)).indexOf(OWNER)];
+  faults.set(OWNER, "hangs");
+  await expect(transfer(id)).rejects.toThrow("no response");
+  expect(await transfer(id)).not.toBe(OWNER);
+});
+
+test("if the store is down for all, the owner's error stands, and no server is blamed", async () => {
+  const [, ...others] = startNodes();
+  const id = IDS[(await all(IDS)).indexOf(OWNER)];
+  slowDown([OWNER], 25_000);
+  faults.set(OWNER, new NodeError("io", "no store"));
+  for (const server of others) faults.set(server, "hangs");
+  asked = [];
+  await expect(transfer(id)).rejects.toThrow("no store");
+  expect([asked.length, log]).toEqual([3, []]);
 });

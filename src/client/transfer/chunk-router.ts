@@ -6,16 +6,20 @@
  */
 
 import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { parseAddress } from "#common/protocol/address.ts";
 import { NodeError, type NodeErrorCode, TransportError } from "#common/protocol/errors.ts";
 import type { ChunkServer } from "#common/protocol/messages.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import { ServerHealth, type ServerHealthOptions, ServerState } from "./server-health.ts";
 import { ServerRing } from "./server-ring.ts";
 import { type Share, shareOf, uploadOrder } from "./server-shares.ts";
+import { SlowServers, type TransferKind } from "./slow-servers.ts";
 import type { TransferCounts } from "./transfer-counts.ts";
 
-/** Servers that one transfer tries before the owner. */
+/** Servers that one transfer tries before the owner, and again after the store has failed there. */
 const TRIES_MAX = 3;
+/** The time for other nodes after the store has failed at the owner, whose retries may have used up the transfer's own timeout. */
+const AFTER_OWNER_MS = 10_000;
 /** With this many servers, the owner's own process gets no uploads: they would be half of its requests, and add at most a fifth of the bandwidth. */
 const OWNER_SPARED_FROM = 6;
 /** These concern the chunk or the tenant, so another server would respond alike. */
@@ -34,6 +38,15 @@ export interface Route extends Share {
   readonly limitMs: number;
 }
 
+export interface Transfer {
+  /** The chunk of a get; null for a put. */
+  readonly id: Uint8Array | null;
+  readonly kind: TransferKind;
+}
+
+/** An attempt that waits for a Worker calls `onDequeued` when it has one. A slow server fills that queue, and would make all seem slow. */
+type Attempt<T> = (route: Route, leftMs: number, onDequeued?: () => void) => Promise<T>;
+
 /** The timeout of an attempt that starts with `leftMs` to go. A chunk server leaves half the time for the others, unless all are slow. */
 export function attemptMs({ server, expectedMs, limitMs }: Route, leftMs: number): number {
   return server === null ? leftMs : Math.min(leftMs, limitMs, Math.max(leftMs / 2, expectedMs));
@@ -51,6 +64,15 @@ interface Server extends ListedServer {
   readonly state: ServerState;
 }
 
+interface OwnerFailure {
+  readonly error: Error;
+  /** The owner's process as a chunk server. null: the owner was the last resort. */
+  readonly server: Server | null;
+  readonly tried: Server[];
+  /** The duration of the attempt. */
+  readonly ms: number;
+}
+
 export class ChunkRouter {
   /** Through any thread. */
   readonly toOwner: Route;
@@ -58,6 +80,7 @@ export class ChunkRouter {
   owner: string | null = null;
   readonly #options: ChunkRouterOptions;
   readonly #health: ServerHealth;
+  readonly #slow = new SlowServers((message) => this.#health.log(message));
   #servers: readonly Server[] = [];
   #ring = new ServerRing<Server>([]);
   #uploadServers: readonly Server[] = [];
@@ -87,54 +110,102 @@ export class ChunkRouter {
     this.#ring = new ServerRing(this.#servers);
     this.#uploadServers = uploadOrder(this.#servers.filter(({ takesUploads }) => takesUploads));
     for (const { address } of listed) former.delete(address);
-    for (const state of former.values()) this.#health.forget(state);
+    for (const state of former.values()) {
+      this.#health.forget(state);
+      this.#slow.forget(state.address);
+    }
   }
 
   /**
    * Calls `attempt` until a server or the owner has served the transfer.
-   * @param id the chunk of a get; null for a put
    * @throws the owner's error; TransportError "timeout" at the deadline, or "closed"
    */
-  async run<T>(id: Uint8Array | null, timeoutMs: number, attempt: (route: Route, leftMs: number) => Promise<T>): Promise<T> {
+  async run<T>(transfer: Transfer, timeoutMs: number, attempt: Attempt<T>): Promise<T> {
+    const { id, kind } = transfer;
     const deadlineMs = performance.now() + timeoutMs;
     const tried: Server[] = [];
     const first = id === null ? this.#nextForUpload() : this.#ring.best(id);
-    let server = first === null || this.#isUsable(first, id) ? first : this.#next(id, tried);
+    let server = first === null || this.#isUsable(first, transfer) ? first : this.#next(transfer, tried);
     let overQuota: Server | null = null;
     for (;;) {
       if (server !== null && server.address !== this.owner && !this.#health.admits(server.state)) server = null;
+      if (server !== null) this.#slow.noteChoice(server.address, kind);
       const route = this.#routeTo(server);
       const startMs = performance.now();
+      let dequeuedMs = startMs;
       try {
-        const result = await attempt(route, deadlineMs - startMs);
+        const result = await attempt(route, deadlineMs - startMs, () => {
+          dequeuedMs = performance.now();
+        });
         this.#health.succeeded(route.server === null ? null : (server?.state ?? null), performance.now() - startMs);
+        if (server !== null) this.#slow.noteSuccess(server.address, kind, dequeuedMs);
         if (id === null && server !== null) server.state.refusals = 0;
         if (overQuota !== null) this.#health.refused(overQuota.state);
         if (server?.state !== first?.state) this.#options.counts.wentRound();
         return result;
       } catch (error) {
-        if (server === null || route.server === null || !isOfServer(error)) throw error;
+        if (!isOfServer(error)) throw error;
+        if (server === null || route.server === null) {
+          return await this.#afterOwner({ error, server, tried, ms: performance.now() - dequeuedMs }, transfer, timeoutMs, attempt);
+        }
         // Another server could have succeeded, as after this process was frozen. A mount that still waits retries a timeout.
         if (performance.now() >= deadlineMs) throw new TransportError("timeout", error.message);
         if (error instanceof NodeError && error.code === "over_quota") overQuota = server;
-        server = this.#after(error, server, id, tried);
+        server = this.#after(error, server, transfer, tried);
       }
     }
   }
 
-  /** Draws the consequence of a server's failure, and returns the server to try next. null: the owner. */
-  #after(error: Error, server: Server, id: Uint8Array | null, tried: Server[]): Server | null {
-    if (error instanceof IntegrityError || (error instanceof NodeError && FOR_THE_OWNER.includes(error.code))) return null;
-    if (error instanceof TransportError && error.kind === "aborted") return this.#next(id, tried);
-    // A server also says "not_found" if it cannot check a grant, or has yet to hear of the chunk.
-    if (!(error instanceof NodeError && error.code === "not_found")) this.#health.failed(server.state, error.message);
-    else if (id === null) this.#health.refused(server.state);
-    return tried.push(server) < TRIES_MAX ? this.#next(id, tried) : null;
+  /**
+   * Tries other nodes if the store has failed at the owner, which may be the only node without it. If they fail too, the store is down for
+   * all: nobody is blamed, and the owner's error stands.
+   */
+  async #afterOwner<T>({ error, server, tried, ms }: OwnerFailure, transfer: Transfer, timeoutMs: number, attempt: Attempt<T>): Promise<T> {
+    const avoidOwner = (): void => {
+      if (server?.address === this.owner) this.#slow.avoidOwner(server.address, ms, error.message);
+    };
+    // The mount's retry of a timeout must not wait for the same process again.
+    if (error instanceof TransportError && error.kind === "timeout" && tried.length === 0) avoidOwner();
+    if (!(error instanceof NodeError && error.code === "io")) throw error;
+    const deadlineMs = performance.now() + Math.min(timeoutMs, AFTER_OWNER_MS);
+    for (let tries = 0; tries < TRIES_MAX && performance.now() < deadlineMs; tries++) {
+      const other = this.#nextOfOtherNode(transfer, tried);
+      if (other === null) break;
+      try {
+        const result = await attempt(this.#routeTo(other), deadlineMs - performance.now());
+        avoidOwner();
+        this.#options.counts.wentRound();
+        return result;
+      } catch (otherError) {
+        if (!isOfServer(otherError)) throw otherError;
+        tried.push(other);
+      }
+    }
+    throw error;
   }
 
-  #next(id: Uint8Array | null, tried: readonly Server[]): Server | null {
-    const isNext = (server: Server): boolean => this.#isUsable(server, id) && !tried.some(({ state }) => state === server.state);
-    if (id !== null) return this.#ring.best(id, isNext);
+  /** The list does not name a server's node. Only a single node lists servers without a host; in a cluster, another host is the best guess. */
+  #nextOfOtherNode(transfer: Transfer, tried: readonly Server[]): Server | null {
+    const ownerHost = parseAddress(this.owner ?? "")?.host;
+    const isOther = ({ name, address }: Server): boolean => name === address && address !== this.owner;
+    const isElsewhere = (server: Server): boolean => isOther(server) && parseAddress(server.address)?.host !== ownerHost;
+    return this.#next(transfer, tried, isElsewhere) ?? this.#next(transfer, tried, isOther);
+  }
+
+  /** Draws the consequence of a server's failure, and returns the server to try next. null: the owner. */
+  #after(error: Error, server: Server, transfer: Transfer, tried: Server[]): Server | null {
+    if (error instanceof IntegrityError || (error instanceof NodeError && FOR_THE_OWNER.includes(error.code))) return null;
+    if (error instanceof TransportError && error.kind === "aborted") return this.#next(transfer, tried);
+    // A server also says "not_found" if it cannot check a grant, or has yet to hear of the chunk.
+    if (!(error instanceof NodeError && error.code === "not_found")) this.#health.failed(server.state, error.message);
+    else if (transfer.id === null) this.#health.refused(server.state);
+    return tried.push(server) < TRIES_MAX ? this.#next(transfer, tried) : null;
+  }
+
+  #next(transfer: Transfer, tried: readonly Server[], isWanted?: (server: Server) => boolean): Server | null {
+    const isNext = (server: Server): boolean =>
+      this.#isUsable(server, transfer) && isWanted?.(server) !== false && !tried.some(({ state }) => state === server.state);
+    if (transfer.id !== null) return this.#ring.best(transfer.id, isNext);
     for (let left = this.#uploadServers.length; left > 0; left--) {
       const server = this.#nextForUpload();
       if (server !== null && isNext(server)) return server;
@@ -149,7 +220,8 @@ export class ChunkRouter {
     return server?.address === this.owner && servers.length >= OWNER_SPARED_FROM ? next() : server;
   }
 
-  #isUsable({ address, state }: Server, id: Uint8Array | null): boolean {
+  #isUsable({ address, state }: Server, { id, kind }: Transfer): boolean {
+    if (this.#slow.isAvoided(address, kind)) return false;
     return address === this.owner || !(state.isSkipped || (id === null && performance.now() < state.refusesUploadsUntilMs));
   }
 

@@ -89,7 +89,7 @@ export class ServerHealth {
   /** Of concurrent failures, only the first counts. */
   failed(server: ServerState, why: string): void {
     if (server.isSkipped) return;
-    if (server.failures === 0) this.#log(`chunk server ${server.address} is skipped until it responds again: ${why}`);
+    if (server.failures === 0) this.log(`chunk server ${server.address} is skipped until it responds again: ${why}`);
     this.#failedInRow++;
     server.wasReached = false;
     this.#skip(server, backoffMs(TRIAL_PAUSE, server.failures++));
@@ -140,7 +140,8 @@ export class ServerHealth {
     this.#skipped.delete(server);
   }
 
-  #log(message: string): void {
+  /** Logs a line about a server, unless too many were logged within a minute. */
+  log(message: string): void {
     const nowMs = performance.now();
     if (nowMs >= this.#logWindowEndMs) [this.#logWindowEndMs, this.#loggedLines] = [nowMs + LOG_WINDOW_MS, 0];
     if (++this.#loggedLines < LOG_LINES_MAX) this.#options.log(message);

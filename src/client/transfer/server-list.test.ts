@@ -6,6 +6,7 @@ import { BLOCK_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
 import { Capabilities } from "#common/protocol/negotiation.ts";
 import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { until } from "#test/support/deadline.ts";
+import { longTest } from "#test/support/long.ts";
 import { ServerList } from "./server-list.ts";
 import { startTestChunkNode, type TestChunkNode, testIdentities } from "./testing/chunk-node.ts";
 import { TransferPool } from "./transfer-pool.ts";
@@ -134,6 +135,28 @@ test("[CLUSTER-11] the chunks of a frozen and of a dead server go to the others,
   expect(warnings).toEqual([skipped(dead), skipped(frozen)]);
   frozen.beforeRequest = () => {};
   await until(async () => (await read(refs))[0] >= shares[0]);
+});
+
+longTest("[CLUSTER-11] a slow server loses its share of concurrent transfers, and regains it", async () => {
+  await startServers(3);
+  const { write, read } = await mount(1);
+  const refs = await write();
+  const shares = await read(refs);
+  const [slow] = servers;
+  slow.beforeRequest = (op) => (op.startsWith("chunk") ? Bun.sleep(3_000) : undefined);
+  await until(async () => {
+    const putsBefore = slow.puts;
+    await write();
+    return (await read(refs))[0] === 0 && slow.puts === putsBefore;
+  });
+  expect(warnings).toEqual(new Array(4).fill(expect.stringContaining(`chunk server ${addressOf(slow)} is skipped for`)));
+  slow.beforeRequest = () => {};
+  await until(async () => {
+    await write();
+    return Bun.deepEquals(await read(refs), shares) && warnings.length === 8;
+  });
+  expect(warnings.slice(4)).toEqual(new Array(4).fill(expect.stringContaining(`${addressOf(slow)} has its share`)));
+  expect(owner.puts).toBe(0);
 });
 
 test("a mount follows the node's announcements, and closes its connections to a server that has left", async () => {

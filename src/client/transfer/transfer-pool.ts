@@ -26,6 +26,7 @@ import type { FabricChoice } from "./fabric-candidates.ts";
 import { type Lender, PutBuffers } from "./put-buffers.ts";
 import { type NodeSettings, probeServer } from "./server-connection.ts";
 import { slotsFor } from "./slot-memory.ts";
+import { TRANSFER_KINDS } from "./slow-servers.ts";
 import { type SettingsChange, ThreadConnections } from "./thread-connections.ts";
 import { sumCounts, TransferCounts, type TransferTotals } from "./transfer-counts.ts";
 import type { Job, JobKind, JobLimits } from "./worker-messages.ts";
@@ -95,6 +96,7 @@ interface Waiting {
   readonly deadlineMs: number;
   readonly timeoutMs: number;
   attempts: number;
+  readonly onDequeued: (() => void) | undefined;
   resolve(upload: Upload | null): void;
   reject(error: Error): void;
 }
@@ -357,17 +359,18 @@ export class TransferPool implements ReplyWorkers {
     return thread;
   }
 
-  /** @param id see ChunkRouter.run */
+  /** @param id the chunk of a get; null for a put */
   #route(job: Job, id: Uint8Array | null, timeoutMs: number): Promise<Upload | null> {
     if (!this.#router.hasServers) return this.#run(job, this.#router.toOwner, timeoutMs);
-    return this.#router.run(id, timeoutMs, (route, leftMs) => this.#run(job, route, leftMs));
+    const kind = TRANSFER_KINDS[job.kind][job.cells.length > SMALL_BLOCKS_MAX ? "large" : "small"];
+    return this.#router.run({ id, kind }, timeoutMs, (route, leftMs, onDequeued) => this.#run(job, route, leftMs, onDequeued));
   }
 
-  #run(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
+  #run(job: Job, route: Route, timeoutMs: number, onDequeued?: () => void): Promise<Upload | null> {
     const fitsInline = route.isInline && job.cells.length <= SMALL_BLOCKS_MAX;
     return fitsInline && this.#inline !== null && !this.#needsRelief()
       ? this.#runInline(this.#inline.pipeline, job, route, attemptMs(route, timeoutMs))
-      : this.#submit(job, route, timeoutMs);
+      : this.#submit(job, route, timeoutMs, onDequeued);
   }
 
   /** Whether other work waits for this thread, and a Worker can relieve it. */
@@ -394,12 +397,13 @@ export class TransferPool implements ReplyWorkers {
     if (this.#state === "new") throw new Error("the transfer pool was not started");
   }
 
-  #submit(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
+  #submit(job: Job, route: Route, timeoutMs: number, onDequeued?: () => void): Promise<Upload | null> {
     return new Promise((resolve, reject) => {
       this.#requireRunning();
       if (this.#threads.size === 0) throw new TransportError("closed", "all chunk workers have failed");
       const kind = job.cells.length > SMALL_BLOCKS_MAX ? job.kind : "small";
-      const waiting: Waiting = { job, kind, route, deadlineMs: performance.now() + timeoutMs, timeoutMs, attempts: 0, resolve, reject };
+      const deadlineMs = performance.now() + timeoutMs;
+      const waiting: Waiting = { job, kind, route, deadlineMs, timeoutMs, attempts: 0, onDequeued, resolve, reject };
       this.#waiting[kind].push(waiting);
       this.#dispatch();
     });
@@ -447,6 +451,7 @@ export class TransferPool implements ReplyWorkers {
       return;
     }
     waiting.attempts++;
+    waiting.onDequeued?.();
     thread.run(waiting.job, waiting.kind, waiting.route.server, attemptMs(waiting.route, leftMs), {
       done: (upload) => {
         releaseBuffer();
