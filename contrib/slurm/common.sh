@@ -30,7 +30,8 @@ if ! [[ ${SLURM_JOB_ID:-} =~ ^[0-9]+$ ]]; then
   say "SLURM_JOB_ID is not set: this script is for Slurm to run"
   exit 1
 fi
-# The job's cache_dir. Next to it: .log (staging daemon and mount), .mnt (the Prolog's mountpoint) and .run (that mount's runtime directory).
+# The job's cache_dir. Next to it: .log (staging daemon and mount), .mnt (the Prolog's mountpoint), .run (that mount's runtime directory)
+# and .tenant (the tenant of the job's account).
 # shellcheck disable=SC2034 # used by the scripts that source this
 JOB_FOLDER=$KISEKI_SLURM_ROOT/job-$SLURM_JOB_ID
 # For each job: .env, .warning, .failed and .grant, which task-prolog.sh reads; .lock and .renewal. The path is fixed, so that the TaskProlog needs no settings.
@@ -116,5 +117,5 @@ clear_folder() {
   # rm must not enter a mount. BusyBox lacks --one-file-system, and some releases of uutils ignore it.
   ! has_mounts "$1" "$1.mnt" "$1.run" || return 1
   # With whatever else the job has put there.
-  rm -rf -- "$1" "$1.mnt" "$1.run" "$1.log" "$1.env"
+  rm -rf -- "$1" "$1.mnt" "$1.run" "$1.log" "$1.env" "$1.tenant"
 }

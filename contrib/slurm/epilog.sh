@@ -24,6 +24,9 @@ done
 [ -d "$JOB_FOLDER" ] || { revoke_grant; exit 0; }
 user=$(stat -c %U "$JOB_FOLDER") || exit 1
 chmod 700 "$JOB_FOLDER"
+# kiseki stage sees only one tenant's pools. The Prolog has recorded its choice, because the list of accounts can change during a job.
+# shellcheck disable=SC2034 # kiseki_as passes it on
+[ ! -e "$JOB_FOLDER.tenant" ] || KISEKI_TENANT=$(<"$JOB_FOLDER.tenant")
 
 limit=${KISEKI_SLURM_EPILOG_TIMEOUT:-300}
 [[ $limit =~ ^[1-9][0-9]*$ ]] || { say "$CONF: KISEKI_SLURM_EPILOG_TIMEOUT=$limit: expected a number of seconds; using 300"; limit=300; }

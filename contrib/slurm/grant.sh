@@ -20,6 +20,9 @@ KISEKI=kiseki
 # A site without an issuer has the tenant's own credentials, and a copy of a node's pki directory.
 GRANT_CA=
 [ ! -e /etc/kiseki/pki ] || GRANT_CA=/etc/kiseki/pki
+GRANT_ACCOUNTS=
+GRANT_ACCOUNTS_CHECKED=no
+GRANT_ISSUERS=/etc/kiseki/issuers
 GRANT_MARGIN=3600
 GRANT_LIFETIME_MAX=2592000
 GRANT_STATE=/var/lib/kiseki-grants
@@ -29,10 +32,12 @@ settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") || fail "$CONF: mi
 set -a
 eval "$settings"
 set +a
-[ -n "${KISEKI_TENANT:-}" ] || fail "$CONF: KISEKI_TENANT is not set"
+[ -n "${KISEKI_TENANT:=}$GRANT_ACCOUNTS" ] || fail "$CONF: KISEKI_TENANT is not set"
 [[ $GRANT_MARGIN =~ ^[0-9]+$ && $GRANT_LIFETIME_MAX =~ ^[0-9]+$ ]] || fail "$CONF: GRANT_MARGIN and GRANT_LIFETIME_MAX must be numbers of seconds"
 # The job's grants on this node, oldest first: a serial number and, since 0.4.0, an expiry on each line. The file's time is the last expiry.
 SERIALS=$GRANT_STATE/$job@$node
+# The tenant of those grants, at a site that maps accounts. By the time of a revocation, Slurm may have forgotten the job's account.
+ISSUED_TENANT=$SERIALS.tenant
 
 unknown_job() {
   ! grep -qi '^PrivateData *=.*jobs' < <(scontrol show config) ||
@@ -57,6 +62,36 @@ require_unrevoked() {
   fail "the grant of job $job was revoked"
 }
 
+issued_tenant() { if [ -e "$ISSUED_TENANT" ]; then cat "$ISSUED_TENANT"; else printf '%s\n' "$KISEKI_TENANT"; fi; }
+
+# use_tenant TENANT: selects the tenant and its issuer. The default tenant keeps the configured credentials.
+use_tenant() {
+  [ "$1" != "$KISEKI_TENANT" ] || return 0
+  export KISEKI_TENANT=$1 KISEKI_CREDENTIALS=$GRANT_ISSUERS/$1.json
+  unset KISEKI_CREDENTIALS_COMMAND
+}
+
+# By default, Slurm accepts any account from any user, who could then choose any tenant.
+require_checked_accounts() {
+  [ "$GRANT_ACCOUNTS_CHECKED" = yes ] || grep -qi '^AccountingStorageEnforce *=.*associations' < <(scontrol show config) ||
+    fail "Slurm lets users name any account; set AccountingStorageEnforce=associations, or see GRANT_ACCOUNTS_CHECKED in docs/use/SLURM.md"
+}
+
+# choose_tenant ACCOUNT: selects the account's tenant, or else the default tenant, which can be empty.
+choose_tenant() {
+  local tenant=
+  if [ -n "$GRANT_ACCOUNTS" ]; then
+    # shellcheck source=contrib/slurm/accounts.sh
+    . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/accounts.sh"
+    tenant=$(tenant_of_account "$GRANT_ACCOUNTS" "$1")
+    [ -z "$tenant" ] || require_checked_accounts
+  fi
+  tenant=${tenant:-$KISEKI_TENANT}
+  # A mount cannot change its tenant, and the job's earlier grants must stay revocable.
+  [[ -z $(unexpired) || $tenant = "$(issued_tenant)" ]] || fail "the account of job $job no longer has the tenant $(issued_tenant); submit the job again"
+  use_tenant "$tenant"
+}
+
 issue() {
   local user account state end nodes namespaces seconds grant
   # The id of a job array also selects its other tasks.
@@ -65,7 +100,9 @@ issue() {
   if ! [[ $state =~ ^(RUNNING|CONFIGURING|SUSPENDED|STOPPED)$ ]] || ! grep -qxF "$node" < <(scontrol show hostnames "$nodes"); then
     fail "job $job does not run on $node"
   fi
-  namespaces=$(namespaces_of_job "$user" "$account" | paste -s -d ,) || fail "$CONF: namespaces_of_job failed for user $user"
+  choose_tenant "$account"
+  [ -n "$KISEKI_TENANT" ] || return 0
+  namespaces=$(namespaces_of_job "$user" "$account" "$KISEKI_TENANT" | paste -s -d ,) || fail "$CONF: namespaces_of_job failed for user $user"
   [ -n "$namespaces" ] || return 0
   require_unrevoked
 
@@ -83,18 +120,23 @@ issue() {
   fi
   { unexpired && sed -nE "s/^serial ([0-9a-f]+)\t.*/\1 $((EPOCHSECONDS + seconds))/p" "$report"; } >"$SERIALS.new"
   touch -d "@$(cut -d ' ' -f 2 "$SERIALS.new" | sort -n | tail -n 1)" "$SERIALS.new"
+  if [[ -n $GRANT_ACCOUNTS || -e $ISSUED_TENANT ]]; then
+    printf '%s\n' "$KISEKI_TENANT" >"$ISSUED_TENANT"
+    touch -r "$SERIALS.new" "$ISSUED_TENANT"
+  fi
   mv "$SERIALS.new" "$SERIALS"
   printf '%s\n' "$grant"
 }
 
 revoke() {
   local serials i
+  use_tenant "$(issued_tenant)"
   mapfile -t serials < <(unexpired | cut -d ' ' -f 1)
   # The newest first, and each alone: an earlier one may expire meanwhile.
   for ((i = ${#serials[@]} - 1; i >= 0; i--)); do
     "$KISEKI" tenant revoke "$KISEKI_TENANT" ${GRANT_CA:+--ca "$GRANT_CA"} --serial "${serials[i]}" >/dev/null || ((i < ${#serials[@]} - 1))
   done
-  rm -f "$SERIALS" "$SERIALS.revoked"
+  rm -f "$SERIALS" "$SERIALS.revoked" "$ISSUED_TENANT"
   # Left by jobs whose Epilog never ran. Another Epilog may be deleting the same.
   find "$GRANT_STATE" -maxdepth 1 -type f -name '[0-9]*@*' -mtime +0 -exec rm -f {} + 2>/dev/null || true
 }

@@ -32,6 +32,7 @@ rm -f "$JOB_STATE".*
 datasets=${KISEKI_DATASETS:-}
 mounts=no
 namespace=
+tenant=
 [ "${KISEKI_SLURM_MOUNT:-request}" != always ] || mounts=yes
 # The user writes the comment: it is split into words, and nothing in it is expanded.
 IFS=$' \t\r\n' read -r -d '' -a words < <(printf '%s\0' "${SLURM_JOB_COMMENT:-}")
@@ -43,7 +44,7 @@ for word in "${words[@]}"; do
     kiseki-mount) mounts=yes ;;
   esac
 done
-[ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}" ] || exit 0
+[ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}${KISEKI_SLURM_ACCOUNTS:-}" ] || exit 0
 
 mkdir -p "$STATE" "$KISEKI_SLURM_ROOT" && chmod 755 "$STATE" "$KISEKI_SLURM_ROOT" || exit 1
 write_file "$EUID" 600 "$JOB_STATE.lock" </dev/null && exec 9<"$JOB_STATE.lock" && flock 9 || exit 1
@@ -57,14 +58,18 @@ write_for_user() { write_file "$(job_owner)" "$@" 2>>"$ERRORS"; }
 mkdir_for_user() { mkdir -p "$@" && chmod 700 "$@" && chown "$(job_owner)" "$@"; } 2>>"$ERRORS"
 
 create_folder() {
-  mkdir_for_user "$JOB_FOLDER" && write_for_user 600 "$JOB_LOG" </dev/null
+  mkdir_for_user "$JOB_FOLDER" && write_for_user 600 "$JOB_LOG" </dev/null || return
+  [ -z "$tenant" ] || write_file "$EUID" 600 "$JOB_FOLDER.tenant" <<<"$tenant" 2>>"$ERRORS"
 }
 
 # tell_job SUFFIX: writes standard input to a file for task-prolog.sh. Only the job's user can read it.
 tell_job() { write_for_user 400 "$JOB_STATE.$1"; }
 
 # export_to_job NAME=VALUE...: the job's variables. They always include its snapshot, so that its mount never shows live data instead.
-export_to_job() { printf '%s\n' "$@" ${KISEKI_SNAPSHOT:+"KISEKI_SNAPSHOT=$KISEKI_SNAPSHOT"} ${namespace:+"KISEKI_NAMESPACE=$namespace"} | tell_job env; }
+export_to_job() {
+  printf '%s\n' "$@" ${KISEKI_SNAPSHOT:+"KISEKI_SNAPSHOT=$KISEKI_SNAPSHOT"} ${namespace:+"KISEKI_NAMESPACE=$namespace"} \
+    ${tenant:+"KISEKI_TENANT=$tenant" "KISEKI_SLURM_TENANT=$tenant"} | tell_job env
+}
 
 # report SUFFIX MESSAGE: the last error and MESSAGE, for slurmd's log and for the job's output.
 report() {
@@ -112,6 +117,26 @@ leave_job_cgroups() {
 start_renewal() {
   mkfifo -m 600 "$JOB_RENEWAL" || return
   { flock 8 && setsid --fork bash "$HERE/renew-grant.sh"; } 8<>"$JOB_RENEWAL" 9>&- </dev/null &>/dev/null
+}
+
+# start_without WHAT: ends the Prolog. The job starts with a warning, unless it needs a mount or staged data.
+start_without() {
+  if [ $mounts = yes ] || [[ -n $datasets && ${KISEKI_STAGE_REQUIRED:-no} = yes ]]; then
+    refuse 1 "job $SLURM_JOB_ID cannot start without its $1"
+  fi
+  report warning "job $SLURM_JOB_ID starts without a $1"
+  exit 0
+}
+
+# slurmd sets SLURM_JOB_ACCOUNT from the job's record. No variable of the job reaches the Prolog.
+choose_tenant() {
+  # shellcheck source=contrib/slurm/accounts.sh
+  . "$HERE/accounts.sh"
+  tenant=$(tenant_of_account "$KISEKI_SLURM_ACCOUNTS" "${SLURM_JOB_ACCOUNT:-}" 2>>"$ERRORS") || return
+  [[ -n $tenant && $tenant != "${KISEKI_TENANT:-}" ]] || return 0
+  KISEKI_TENANT=$tenant
+  # These settings belong to the default tenant.
+  unset KISEKI_CREDENTIALS KISEKI_CREDENTIALS_COMMAND KISEKI_PASSPHRASE_FILE KISEKI_PASSPHRASE_COMMAND
 }
 
 get_grant() {
@@ -163,13 +188,9 @@ mount_for_job() {
 is_outside_job=yes
 leave_job_cgroups || is_outside_job=no
 [ -z "${KISEKI_SNAPSHOT:-}$namespace" ] || export_to_job
-if [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}" ] && ! get_grant; then
-  if [ $mounts = yes ] || [[ -n $datasets && ${KISEKI_STAGE_REQUIRED:-no} = yes ]]; then
-    refuse 1 "job $SLURM_JOB_ID cannot start without its grant"
-  fi
-  report warning "job $SLURM_JOB_ID starts without a grant"
-  exit 0
-fi
+[ -z "${KISEKI_SLURM_ACCOUNTS:-}" ] || choose_tenant || start_without tenant
+[ -z "$tenant" ] || export_to_job
+[ -z "${KISEKI_SLURM_GRANT_COMMAND:-}" ] || get_grant || start_without grant
 if [ -n "$datasets" ]; then
   stage
   status=$?

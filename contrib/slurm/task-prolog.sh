@@ -18,6 +18,8 @@ if [ -r "$JOB_STATE.warning" ] && [ "${SLURM_LOCALID:-0}" = 0 ]; then tell "$JOB
 # A job that another job has submitted inherits that job's variables, which name a directory that will be deleted.
 if [ -n "${KISEKI_SLURM_JOB:-}" ] && [ "$KISEKI_SLURM_JOB" != "${SLURM_JOB_ID:-}" ]; then
   printf 'unset %s\n' KISEKI_SLURM_JOB KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT KISEKI_SNAPSHOT KISEKI_NAMESPACE
+  # The tenant of the other job's account is dropped too, but a tenant that the user has set stays.
+  if [[ -n ${KISEKI_SLURM_TENANT:-} && $KISEKI_SLURM_TENANT = "${KISEKI_TENANT:-}" ]]; then printf 'unset %s\n' KISEKI_TENANT KISEKI_SLURM_TENANT; fi
 elif [[ ${KISEKI_CACHE_DIR:-} = */job-${SLURM_JOB_ID:-} ]] && ! grep -qs ^KISEKI_CACHE_DIR= "$JOB_STATE.env"; then
   # srun passes the first node's variables to all others, also to one where the Prolog has staged nothing.
   printf 'unset %s\n' KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT

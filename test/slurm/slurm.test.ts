@@ -5,10 +5,11 @@ import { join } from "node:path";
 import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { cleanUp, run } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
 
 const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
-const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", ...UNTESTED] = LATER;
+const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", MAP_ACCOUNTS = "", MAP_GRANTS = "", ...UNTESTED] = LATER;
 const SUBMIT_STAGED = "sbatch --comment kiseki:/train,/models/base job.sh";
 const SUBMIT_MOUNTED = "sbatch --comment 'kiseki-mount kiseki:/train' mounted.sh";
 
@@ -94,7 +95,7 @@ test("the guide runs from top to bottom, and prints what it shows", async () => 
       if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
     }
   }
-  expect(await slurm.ok("cat /mnt/observer/result-{1..4} | uniq")).toBe("3000000");
+  expect(await slurm.ok("cat /mnt/observer/result-{1,2,3,5} | uniq")).toBe("3000000");
 });
 
 test("the documented jobs store their last write and end with the command's status; concurrent Prologs leave each other alone", async () => {
@@ -369,6 +370,103 @@ test.each(VARIANTS)("with the programs of %s, a job gets its grant, data and mou
   } finally {
     await slurm.ok("umount /usr/local/sbin");
   }
+});
+
+/** Creates the guide's tenants, each with its name in the file /about/name, and an issuer. The jobs' user has none of their credentials. */
+async function mapAccounts(...settings: string[]): Promise<void> {
+  await configure("KISEKI_CREDENTIALS=/home/jobuser/.config/kiseki/acme.json", ...settings);
+  await slurm.ok(`${MAP_ACCOUNTS}${INSTALL_ISSUER}${MAP_GRANTS}
+    for tenant in physics biology; do
+      file=/etc/kiseki/$tenant.json
+      if [ -e $file ]; then chown root $file; continue; fi
+      kiseki tenant create $tenant --ca /run/storage/pki --out $file
+      kiseki tenant issuer $tenant --ca /run/storage/pki --credentials $file --out /etc/kiseki/issuers/$tenant.json
+      kiseki run --mkdir /mnt/new --data-addr node1:9100 --tenant $tenant -- sh -c "mkdir /mnt/new/about; echo $tenant > /mnt/new/about/name"
+    done`);
+}
+
+const OTHER_ACCOUNT = "SLURM_JOB_ACCOUNT=genomics KISEKI_TENANT=biology KISEKI_SLURM_ACCOUNTS=/none GRANT_ACCOUNTS_CHECKED=yes";
+const SHOW_TENANT = "echo $KISEKI_TENANT $(cat $KISEKI_MOUNTPOINT/about/name)";
+/** The job's variables all point to another account. */
+const submitFor = (account: string, script = SHOW_TENANT, comment = "kiseki-mount"): Promise<string> =>
+  slurm.submit(`${OTHER_ACCOUNT} sbatch --account ${account} --comment '${comment}' --wrap '${script}'`);
+const failedWith = (text: string) => ({ state: "FAILED", output: expect.stringContaining(text) });
+
+test("a job's account chooses its tenant, whatever its variables say; the user still needs that tenant's credentials", async () => {
+  await mapAccounts();
+  await slurm.ok("chown jobuser /etc/kiseki/physics.json");
+  const ownMount = "kiseki run --mkdir /tmp/data-own --data-addr node1:9100 -- cat /tmp/data-own/about/name";
+  const inherited = "KISEKI_SLURM_JOB=0 KISEKI_SLURM_TENANT=physics KISEKI_TENANT=physics";
+  const jobs = [
+    await submitFor("optics"),
+    await submitFor("plasma", ownMount, "kiseki:/about"),
+    // The Epilog must release staged data that no mount has adopted.
+    await submitFor("plasma", 'test -n "$KISEKI_CACHE_POOL_ID"', "kiseki:/about"),
+    await submitFor("unlisted", "cat $KISEKI_MOUNTPOINT/models/base/small"),
+    await slurm.submit(`${inherited} sbatch --wrap 'echo none $KISEKI_TENANT'`),
+  ];
+  expect(await slurm.result(await submitFor("genomics"))).toMatchObject(failedWith("biology.json"));
+  expect(await Promise.all(jobs.map((job) => slurm.result(job)))).toMatchObject(
+    ["physics physics", "physics", "", "small", "none"].map((output) => ({ state: "COMPLETED", output })),
+  );
+
+  await slurm.ok("echo optics > /etc/kiseki/accounts");
+  const [mounted, plain] = [await submitFor("optics"), await submitFor("optics", "echo ran", "none")];
+  expect(await slurm.result(mounted)).toMatchObject(failedWith("/etc/kiseki/accounts, line 1: expected an account and a tenant"));
+  expect(await slurm.result(plain)).toMatchObject({ state: "COMPLETED", output: expect.stringMatching(/without a tenant\nran$/) });
+});
+
+async function checkGrantsOfAccounts(): Promise<void> {
+  await mapAccounts(`KISEKI_SLURM_GRANT_COMMAND='${SCRIPTS}/grant.sh compute1'`);
+  const setForIssuer = (lines: string) => slurm.ok("cat >> /etc/kiseki/grants.conf", `${lines}\n`);
+  await setForIssuer(`${CONNECTION} KISEKI_TENANT=\nnamespaces_of_job() { case $3 in physics | biology) echo default ;; esac; }`);
+  expect(await slurm.result(await submitFor("optics"))).toMatchObject(failedWith("Slurm lets users name any account"));
+
+  await setForIssuer("GRANT_ACCOUNTS_CHECKED=yes");
+  const held = `touch started-$SLURM_JOB_ID; until [ -e moved-$SLURM_JOB_ID ]; do sleep 0.1; done; ${SHOW_TENANT}`;
+  const job = await submitFor("optics", held, "kiseki-mount kiseki:/about");
+  await started(job);
+  // The real setting needs slurmdbd and a database.
+  await setForIssuer(`GRANT_ACCOUNTS_CHECKED=no
+    scontrol() { command scontrol "$@" | sed '/^AccountingStorageEnforce/s/none/associations,limits/'; }`);
+  const renew = `${SCRIPTS}/grant.sh compute1 issue ${job}`;
+  expect(JSON.parse(await slurm.ok(renew)).tenant).toBe("physics");
+  await slurm.ok("cat > /etc/kiseki/accounts", "\ufeffoptics biology\r\n");
+  expect(await slurm.root(renew)).toMatchObject({ status: 1, stdout: "", stderr: expect.stringContaining("no longer has the tenant") });
+  await slurm.asUser(`touch moved-${job}`);
+  const jobs = [job, await submitFor("optics"), await submitFor("unlisted", "echo none $KISEKI_CREDENTIALS", "none")];
+  expect(await Promise.all(jobs.map((id) => slurm.result(id)))).toMatchObject(
+    ["physics physics", "biology biology", "none"].map((output) => ({ state: "COMPLETED", output })),
+  );
+  const grants = await slurm.ok(`for tenant in physics biology; do kiseki tenant grants $tenant --ca /run/storage/pki --json; done |
+    grep -E ':job-(${jobs.join("|")})"'`);
+  expect(grants.split("\n").map((line) => JSON.parse(line).revoked)).toEqual([true, true, true]);
+  expect(await slurm.ok("ls /var/lib/kiseki-grants")).toBe("");
+}
+
+test("[GRANT-4] a checked account gets a grant of its tenant, which is revoked even after the account has moved", checkGrantsOfAccounts);
+
+for (const variant of VARIANTS) {
+  longTest(`with the programs of ${variant}, an account gets a grant of its tenant`, async () => {
+    await slurm.ok(`mount -t tmpfs -o mode=755 tmpfs /usr/local/sbin; ${linkPrograms(variant, "/usr/local/sbin")}`);
+    await checkGrantsOfAccounts().finally(() => slurm.ok("umount /usr/local/sbin"));
+  });
+}
+
+test("account names are only text; a BOM and CRLF in their list are ignored, and an invalid list is refused", async () => {
+  const lookUp = (list: string, account: string, filter = "cat") =>
+    slurm.root(`${filter} > /tmp/accounts; . ${SCRIPTS}/accounts.sh; tenant_of_account /tmp/accounts '${account}'`, list);
+  const clean = "007 a\n\n # a note\n7\tb # another\n1e3 c\n* d\n$(id) e\nOptics f\n-n 010\nphysík g";
+  const listed = { "007": "a", 7: "b", "1e3": "c", "*": "d", "$(id)": "e", optics: "f", "-n": "010", physík: "g" };
+  for (const list of [clean, `\ufeff${clean.replaceAll("\n", "\r\n")}\r\n`]) {
+    for (const [account, stdout] of Object.entries({ ...listed, 1000: "", "0.7": "", "opt*": "", "#": "", "": "" })) {
+      expect(await lookUp(list, account), account).toMatchObject({ status: 0, stdout, stderr: "" });
+    }
+  }
+  const refused = (text: string) => ({ status: 1, stdout: "", stderr: expect.stringContaining(text) });
+  for (const line of ["b", "b ../c", "b c d", "b C", "a y"]) expect(await lookUp(`a x\n${line}`, "a")).toMatchObject(refused("line 2"));
+  expect(await lookUp("a x\n", "a", "iconv -t UTF-16")).toMatchObject(refused("save it as UTF-8"));
+  expect(await lookUp("", "a", "rm /tmp/accounts")).toMatchObject(refused("missing or unreadable"));
 });
 
 test("renew-grant.sh reads openssl's times in every month", async () => {
