@@ -9,15 +9,23 @@
 const STARTS_PER_ITERATION = 2;
 /** A backlog stops handshakes for at most this many iterations in a row, so that no tenant can lock out the others. */
 const HELD_ITERATIONS_MAX = 64;
+/**
+ * A mount gives up after 5 s. Bun then still computes the reply to its ClientHello, which costs nine times as much as closing it unread.
+ * An earlier close would fail a new mount, which retries only after a slow attempt.
+ */
+const WAIT_MAX_MS = 4_500;
+/** A shorter queue is old because the node has stalled, and is served in a moment. */
+const LONG_QUEUE = 32;
 
 export interface PausableSocket {
   pause(): void;
   resume(): void;
+  terminate(): void;
 }
 
 export class HandshakeQueue {
   readonly #hasBacklog: () => boolean;
-  readonly #waiting: PausableSocket[] = [];
+  readonly #waiting: { readonly socket: PausableSocket; readonly sinceMs: number }[] = [];
   #isScheduled = false;
   #heldIterations = 0;
 
@@ -30,14 +38,14 @@ export class HandshakeQueue {
   add(socket: PausableSocket): void {
     if (this.#isScheduled || this.#hasBacklog()) {
       socket.pause();
-      this.#waiting.push(socket);
+      this.#waiting.push({ socket, sinceMs: performance.now() });
     }
     this.#schedule();
   }
 
   /** Forgets a socket that has closed, and returns whether it was still waiting. It is usually the oldest, so the search is short. */
   remove(socket: PausableSocket): boolean {
-    const index = this.#waiting.indexOf(socket);
+    const index = this.#waiting.findIndex((entry) => entry.socket === socket);
     if (index >= 0) this.#waiting.splice(index, 1);
     return index >= 0;
   }
@@ -51,8 +59,17 @@ export class HandshakeQueue {
     this.#isScheduled = false;
     if (this.#waiting.length === 0) return;
     this.#schedule();
+    this.#closeExpired();
     if (this.#hasBacklog() && this.#heldIterations++ < HELD_ITERATIONS_MAX) return;
     this.#heldIterations = 0;
-    for (const socket of this.#waiting.splice(-STARTS_PER_ITERATION)) socket.resume();
+    for (const { socket } of this.#waiting.splice(-STARTS_PER_ITERATION)) socket.resume();
+  }
+
+  #closeExpired(): void {
+    for (let [oldest] = this.#waiting; oldest !== undefined && this.#waiting.length > LONG_QUEUE; [oldest] = this.#waiting) {
+      if (performance.now() - oldest.sinceMs < WAIT_MAX_MS) return;
+      oldest.socket.terminate();
+      if (this.#waiting[0] === oldest) this.#waiting.shift();
+    }
   }
 }
