@@ -5,6 +5,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { Cluster } from "./cluster/cluster.ts";
+import { OTHER_TENANTS, runBalance } from "./failover/balance-run.ts";
+import { runCrowd } from "./failover/crowd-run.ts";
+import { runUnfit } from "./failover/unfit-run.ts";
 import type { Finding, History } from "./history.ts";
 import { type Plan, runSeed } from "./run.ts";
 import { scheduler } from "./runtime/scheduler.ts";
@@ -14,17 +17,20 @@ import { StoreRun } from "./store/store-run.ts";
 import type { Topology } from "./topology.ts";
 import type { World } from "./world.ts";
 
-const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME] [--s3]
+const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME] [--s3 | --scenario NAME]
          [--workloads NAME,...] [--faults NAME,...] [--keep-going] [--history] [--digests]
 Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the details.
   --count, --seconds      run consecutive seeds up to this number or real time
   --topology              node (default), or cluster for three nodes with etcd
   --s3                    run the nodes on a store that misbehaves, without mounts
+  --scenario              crowd (many mounts return to a slow node); or, always on a cluster,
+                          unfit (nodes fail in part) or balance (several tenants)
   --workloads, --faults   limit what a seed chooses from
   --keep-going            continue after a finding, and print one line for each
   --history               print every system call, fault and log line, with its virtual time in seconds
   --digests               print a hash of each history`;
 const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
+const SCENARIOS: Record<string, Plan["main"]> = { crowd: runCrowd, unfit: runUnfit, balance: runBalance };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;
 /** SQLite's fsyncs are real, and cost nothing there. */
@@ -38,6 +44,7 @@ function parse(argv: string[]) {
     seconds: text,
     topology: text,
     s3: flag,
+    scenario: text,
     workloads: text,
     faults: text,
     "keep-going": flag,
@@ -51,7 +58,9 @@ function parse(argv: string[]) {
     if (!/^\d{1,15}$/.test(given ?? "")) throw new RangeError(`--${name}: give a whole number of at most 15 digits`);
     return Number(given);
   };
-  const { topology = "node" } = values;
+  const { topology = "node", scenario } = values;
+  if (scenario !== undefined && (values.s3 || !Object.hasOwn(SCENARIOS, scenario)))
+    throw new RangeError(`--scenario: give one of ${Object.keys(SCENARIOS).join(", ")}, without --s3`);
   if (!Object.hasOwn(TOPOLOGIES, topology)) throw new RangeError(`--topology: give one of ${Object.keys(TOPOLOGIES).join(", ")}`);
   const count = whole("count", values.seconds === undefined ? 1 : Number.POSITIVE_INFINITY);
   return { ...values, topology, count, seed: whole("seed", null), seconds: whole("seconds", Number.POSITIVE_INFINITY) };
@@ -65,13 +74,13 @@ function excerpt({ lines }: History, { line }: Finding): string {
 
 async function runSeeds(options: ReturnType<typeof parse>, directory: string): Promise<number> {
   const plan: Plan = {
-    site: await createSite(directory),
+    site: await createSite(directory, options.scenario === "balance" ? OTHER_TENANTS : 0),
     createTopology: (world) => new TOPOLOGIES[options.topology](world, options.s3),
-    main: options.s3 ? (world, own) => new StoreRun(world, own).main() : null,
+    main: options.s3 ? (world, own) => new StoreRun(world, own).main() : (SCENARIOS[options.scenario ?? ""] ?? null),
     workloads: options.workloads?.split(",") ?? null,
     faults: options.faults?.split(",") ?? null,
   };
-  const choices = (["topology", "workloads", "faults"] as const).flatMap((name) =>
+  const choices = (["topology", "scenario", "workloads", "faults"] as const).flatMap((name) =>
     options[name] === undefined ? [] : `--${name} ${options[name]}`,
   );
   if (options.s3) choices.push("--s3");

@@ -5,8 +5,11 @@ import { type Random, stream } from "./runtime/random.ts";
 import { sleep } from "./runtime/time.ts";
 import type { World } from "./world.ts";
 
-/** Resolves when the fault is over. `mount` and `ms` are the victim and the duration, for a fault that needs them. */
-export type Fault = (strike: { world: World; random: Random; mount: Mount; ms: number }) => Promise<void>;
+/**
+ * Resolves when the fault is over. `mount` and `ms` are the victim and the duration, for a fault that needs them.
+ * With `strikesOwner`, a fault of a cluster never chooses a replica.
+ */
+export type Fault = (strike: { world: World; random: Random; mount: Mount; ms: number; strikesOwner?: boolean }) => Promise<void>;
 
 /** Ranges of durations, in ms: below a lease, around it, around the request and session timeouts, beyond max_disconnect_seconds, and hours. */
 const DURATIONS = [

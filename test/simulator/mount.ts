@@ -108,6 +108,16 @@ export class Mount {
     return { cluster, tenant, ca, cert, key };
   }
 
+  /** The number of times that the mount's current process has connected to an owner. */
+  get connections(): number {
+    return this.#opened?.client.node.connections ?? 0;
+  }
+
+  /** Whether a node has confirmed the mount's session within the time of a lease. */
+  get hasLease(): boolean {
+    return (this.#opened?.client.node.leaseValidUntilMs ?? 0) > scheduler.nowMs;
+  }
+
   get hasGrant(): boolean {
     return this.#credentials.grant !== undefined;
   }

@@ -188,6 +188,8 @@ export class Network implements Transport {
   readonly sockets = new Set<Socket>();
   /** Added to the latency of all traffic from and to a host. */
   readonly distanceMs = new Map<string, number>();
+  /** The time for which a host's handshake must still wait for a busy node. */
+  admissionDelayMs: (host: string) => number = () => 0;
   readonly #listeners = new Map<string, Listening>();
   #blocks: { readonly route: Route; readonly untilMs: number }[] = [];
   readonly #tap: (clientHost: string) => Tap;
@@ -272,6 +274,11 @@ export class Network implements Transport {
       }
       if (listening === undefined) {
         refuse();
+        return;
+      }
+      const queuedMs = this.admissionDelayMs(client.host);
+      if (queuedMs > 0) {
+        client.post(queuedMs + this.latencyMs(client.host, target), handshake);
         return;
       }
       const near = new Socket(this, client, target, peerFor(listening.options.tls));

@@ -55,7 +55,7 @@ const GRANT_CHANCE = 0.25;
 const LIMIT_CHANCE = 0.25;
 const GENEROUS_LIMITS = { bytes: 8_192 * MIB, inodes: 100_000 };
 /** For a cluster to choose its first owner. */
-const START_TIMEOUT_MS = 60_000;
+export const START_TIMEOUT_MS = 60_000;
 /** Background work of a mount ends within this time. */
 const IDLE_MS = 3_000;
 
@@ -70,7 +70,7 @@ interface Habit {
 export interface Plan {
   readonly site: Site;
   readonly createTopology: CreateTopology;
-  /** Instead of mounts and their workloads. */
+  /** Instead of random workloads and faults. */
   readonly main: ((world: World, plan: Plan) => Promise<void>) | null;
   /** The names from which the seed chooses; null: all. */
   readonly workloads: readonly string[] | null;
@@ -82,6 +82,14 @@ export function select<T>(all: Readonly<Record<string, T>>, names: readonly stri
   const unknown = names?.find((name) => !Object.hasOwn(all, name));
   if (unknown !== undefined) throw new RangeError(`${unknown}: give some of ${Object.keys(all).join(", ")}`);
   return Object.entries(all).filter(([name]) => names?.includes(name) ?? true);
+}
+
+/** Waits for a phase of a run. If it hangs, the run ends with a finding that lists the pending calls of `apps`. */
+export async function runPhase(world: World, apps: readonly Application[], phase: string, work: Promise<unknown>): Promise<void> {
+  world.history.note("simulator", phase);
+  if (await Promise.race([work.then(() => true), sleep(LIVENESS_MS).then(() => false)])) return;
+  const pending = apps.flatMap((app) => (app.pending === null ? [] : [`${app} ${app.pending}`]));
+  throw new Stuck(`${phase}: ${pending.join("; ")}`);
 }
 
 async function freeBytes(client: NodeClient): Promise<number> {
@@ -124,11 +132,8 @@ class Run {
     return mount;
   }
 
-  async #within(phase: string, work: Promise<unknown>): Promise<void> {
-    this.#world.history.note("simulator", phase);
-    if (await Promise.race([work.then(() => true), sleep(LIVENESS_MS).then(() => false)])) return;
-    const pending = this.#apps.flatMap((app) => (app.pending === null ? [] : [`${app} ${app.pending}`]));
-    throw new Stuck(`${phase}: ${pending.join("; ")}`);
+  #within(phase: string, work: Promise<unknown>): Promise<void> {
+    return runPhase(this.#world, this.#apps, phase, work);
   }
 
   /** Namespaces, and at times limits that are never reached. */

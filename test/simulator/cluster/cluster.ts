@@ -37,10 +37,12 @@ type NodeFault = (node: SimulatedNode, ms: number, random: Random) => Promise<vo
 export class Cluster implements Topology {
   readonly addresses: readonly string[];
   readonly faults: Record<string, Fault>;
+  readonly nodes: readonly SimulatedNode[];
+  /** Called just before etcd records a node's claim of a tenant. */
+  onClaim: (tenant: string, node: string) => void = () => {};
   readonly #world: World;
   readonly #file: ClusterFile;
   readonly #etcd: SimulatedEtcd;
-  readonly #nodes: SimulatedNode[];
   /** Faults of the cluster that are not over, and since when at most one has been. */
   #active = 0;
   #singleSinceMs = 0;
@@ -66,17 +68,21 @@ export class Cluster implements Topology {
     const gcGraceMs = random.pick([2_000, 30_000]);
     const servers = new ChunkServers(world);
     this.faults = { ...this.#ownFaults, ...servers.faults };
-    this.#nodes = NAMES.map((name) => new SimulatedNode(world, name, this.#file, gcGraceMs, servers));
-    this.addresses = this.#nodes.map(({ address }) => address);
+    this.nodes = NAMES.map((name) => new SimulatedNode(world, name, this.#file, gcGraceMs, servers));
+    this.addresses = this.nodes.map(({ address }) => address);
     world.chunkPorts.push(...this.addresses);
-    this.#etcd.onPut = (host, key) => this.#checkWriter(host, key);
+    this.#etcd.onPut = (host, key) => {
+      const owners = prefixOf(this.#file) + Key.owner.below();
+      if (key.startsWith(owners)) this.onClaim(key.slice(owners.length), host);
+      this.#checkWriter(host, key);
+    };
   }
 
   async start(): Promise<void> {
-    await Promise.all(this.#nodes.map((node) => node.start()));
+    await Promise.all(this.nodes.map((node) => node.start()));
     setInterval(() => {
       this.#checkOwner();
-      if (this.#hasEmptyNode) this.#refilledMs = this.#nodes.some(({ isServing }) => isServing) ? this.#refilledMs + POLL_MS : 0;
+      if (this.#hasEmptyNode) this.#refilledMs = this.nodes.some(({ isServing }) => isServing) ? this.#refilledMs + POLL_MS : 0;
     }, POLL_MS);
   }
 
@@ -85,15 +91,15 @@ export class Cluster implements Topology {
   }
 
   get disks(): Disk[] {
-    return this.#nodes.map(({ disk }) => disk);
+    return this.nodes.map(({ disk }) => disk);
   }
 
   get ownerDisk(): Disk | null {
-    return this.#nodes.find(({ isServing }) => isServing)?.disk ?? null;
+    return this.nodes.find(({ isServing }) => isServing)?.disk ?? null;
   }
 
   atOwner(work: (node: StorageNode) => Promise<unknown>): Promise<unknown> | undefined {
-    const running = this.#nodes.find(({ isServing }) => isServing)?.running;
+    const running = this.nodes.find(({ isServing }) => isServing)?.running;
     return running?.process.run(() => work(running.node));
   }
 
@@ -102,8 +108,12 @@ export class Cluster implements Topology {
     return starts.flatMap((key) => this.#etcd.model.store.range({ key, end: endOfPrefix(key) })).map(({ key }) => key);
   }
 
+  ownerOf(tenant: string): string | null {
+    return this.#etcd.text(prefixOf(this.#file) + Key.owner(tenant));
+  }
+
   get #owner(): string | null {
-    return this.#etcd.text(`${prefixOf(this.#file)}owner/${this.#world.site.tenant}`);
+    return this.ownerOf(this.#world.site.tenant);
   }
 
   /** A node that is back with an empty disk has nothing to serve: its fault lasts. */
@@ -114,7 +124,7 @@ export class Cluster implements Topology {
   /** CLUSTER-3. */
   #checkOwner(): void {
     const owner = this.#owner;
-    for (const { name, isServing } of this.#nodes)
+    for (const { name, isServing } of this.nodes)
       if (isServing && name !== owner) this.#world.history.find("two owners", `${name} serves, but etcd names ${owner ?? "nobody"}`);
   }
 
@@ -127,7 +137,7 @@ export class Cluster implements Topology {
   /** CLUSTER-2: the cluster must get over one fault. With more, it may have to wait until they end. */
   async #untilServed(): Promise<void> {
     const sinceMs = scheduler.nowMs;
-    while (!this.#nodes.some(({ isServing }) => isServing)) {
+    while (!this.nodes.some(({ isServing }) => isServing)) {
       if (this.#hasEmptyNode && this.#active > 0) this.#singleSinceMs = scheduler.nowMs;
       if (this.#active <= 1 && scheduler.nowMs - Math.max(sinceMs, this.#singleSinceMs) > FAILOVER_MS) {
         this.#world.history.find("no failover", `etcd names ${this.#owner ?? "nobody"} as the owner`);
@@ -156,9 +166,9 @@ export class Cluster implements Topology {
 
   /** The victim is usually the owner. */
   #ofNode(fault: NodeFault, isSevere = true): Fault {
-    return ({ random, ms }) => {
-      const owner = this.#nodes.find(({ name }) => name === this.#owner);
-      const node = owner !== undefined && random.chance(0.7) ? owner : random.pick(this.#nodes);
+    return ({ random, ms, strikesOwner }) => {
+      const owner = this.nodes.find(({ name }) => name === this.#owner);
+      const node = owner !== undefined && (strikesOwner || random.chance(0.7)) ? owner : random.pick(this.nodes);
       this.#world.history.note("FAULT", `strikes ${node.name}; the owner is ${owner?.name ?? "nobody"}`);
       return this.#strike(() => fault(node, ms, random), { blindMs: SILENCE_MS, isSevere });
     };

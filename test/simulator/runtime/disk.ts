@@ -1,6 +1,6 @@
 /**
  * The disk of a node or of a mount's cache: real files, with every asynchronous call run as an event of the scheduler.
- * It can be slow, full, or lose power. SQLite's own I/O bypasses it, so its files are never full, and keep all writes in a power loss.
+ * It can be slow or full, hang, or lose power. SQLite's own I/O bypasses it, so its files are never full, never hang, and keep all writes in a power loss.
  */
 import { Database, type Statement } from "bun:sqlite";
 import type * as Fs from "node:fs";
@@ -39,6 +39,8 @@ export class Disk {
   syncMs = 2;
   /** null: plenty. At 0, writes that extend a file fail. */
   freeBytes: number | null = null;
+  /** No asynchronous call ends before this time. */
+  hungUntilMs = 0;
   unsynced: UnsyncedWrite[] = [];
   readonly databases = new Map<Database, Set<Statement>>();
   readonly isCache: boolean;
@@ -94,7 +96,8 @@ function systemError(code: string): Error {
 }
 
 function later(delayMs: number, work: () => unknown, callback: (error: unknown, result?: unknown) => void): void {
-  scheduler.current.post(delayMs, () => {
+  const hungMs = Math.max(0, (currentDisk()?.hungUntilMs ?? 0) - scheduler.nowMs);
+  scheduler.current.post(hungMs + delayMs, () => {
     let result: unknown;
     try {
       result = work();

@@ -22,9 +22,11 @@ import {
   s3Error,
 } from "../../support/stores/memory-bucket.ts";
 import type { History } from "../history.ts";
+import type { Network } from "../network.ts";
 import { type Random, stream } from "../runtime/random.ts";
 import { SimProcess, scheduler } from "../runtime/scheduler.ts";
 
+export const S3_HOST = "s3";
 export const S3_CHUNKS = "s3://bucket/site";
 /** For StorageNodeOptions. No request leaves the process. */
 export const S3_OPTIONS = { chunks: { place: parseChunksPlace(S3_CHUNKS) ?? undefined, endpoint: "http://127.0.0.1:1" } };
@@ -80,13 +82,15 @@ export class SimulatedS3 {
   readonly bucket = new MemoryBucket();
   readonly storms = new Set<Storm>();
   readonly #history: History;
+  readonly #network: Network;
   readonly #random = stream("s3");
-  readonly #process = new SimProcess("s3");
+  readonly #process = new SimProcess(S3_HOST);
   readonly #latencyMs = this.#random.pick([2, 30, 300]);
   /** The requests that are still to be executed. */
   readonly #late = new Set<() => void>();
 
-  constructor(history: History) {
+  constructor(history: History, network: Network) {
+    this.#network = network;
     this.#history = history;
     this.bucket.hasConditions = this.#random.chance(0.8);
     Object.assign(process.env, { AWS_ACCESS_KEY_ID: "key", AWS_SECRET_ACCESS_KEY: "secret" });
@@ -109,7 +113,10 @@ export class SimulatedS3 {
     const delayMs = (): number => this.#random.scale(0.5, this.#latencyMs);
     return new Promise((resolve, reject) => {
       signal.addEventListener("abort", () => reject(signal.reason));
-      this.#process.post(delayMs(), () => {
+      const blockedMs = this.#network.blockedMs(caller.host, S3_HOST);
+      this.#process.post(blockedMs + delayMs(), () => {
+        // The caller gave up before it had a connection, so the store never saw the request.
+        if (blockedMs > 0 && signal.aborted) return;
         const response = this.#serve(request);
         if (response === null) return;
         caller.post(delayMs(), () => {

@@ -50,7 +50,7 @@ export class StoreRun {
   constructor(world: World, plan: Plan) {
     const random = this.#random;
     this.#world = world;
-    this.#s3 = new SimulatedS3(world.history);
+    this.#s3 = new SimulatedS3(world.history, world.network);
     this.#topology = plan.createTopology(world);
     world.addresses = this.#topology.addresses;
     const ofNodes = Object.entries(this.#topology.faults).filter(([name]) => NODE_FAULTS.includes(name));
