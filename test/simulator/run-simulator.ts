@@ -2,6 +2,7 @@
 import { fileURLToPath } from "node:url";
 
 export const MAIN = new URL("./main.ts", import.meta.url);
+export const SABOTAGED = new URL("./sabotaged.ts", import.meta.url);
 /** For the seeds of a test, and for the last one that begins before the time is up. They may run at a low priority. */
 export const TIMEOUT_MS = 900_000;
 

@@ -4,6 +4,7 @@ import "./runtime/install.ts";
 const { Filesystem } = await import("#client/fs/filesystem.ts");
 const { ChunkHolds } = await import("#node/tenant/references/chunk-holds.ts");
 const { NamespaceRanges } = await import("#client/fs/ranges/namespace-ranges.ts");
+const { Recovery } = await import("#node/coherence/sessions/recovery.ts");
 const { Session } = await import("#node/coherence/sessions/session.ts");
 const { Tenant } = await import("#node/tenant/tenant.ts");
 
@@ -20,6 +21,10 @@ const BUGS: Record<string, () => void> = {
   },
   "late-flush-wins": () => {
     NamespaceRanges.prototype.isOvertaken = async () => false;
+  },
+  "fixed-grace": () => {
+    Recovery.prototype.extend = () => {};
+    Object.defineProperty(Recovery.prototype, "holdsTimers", { value: false });
   },
   "no-holds": () => {
     ChunkHolds.prototype.isHeld = () => false;

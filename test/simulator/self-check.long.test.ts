@@ -1,9 +1,8 @@
 /** The simulator itself: a seed replays, and planted faults are found. */
 import { expect, test } from "bun:test";
 import { SEED } from "../random/settings.ts";
-import { MAIN, simulate, TIMEOUT_MS } from "./run-simulator.ts";
+import { MAIN, SABOTAGED, simulate, TIMEOUT_MS } from "./run-simulator.ts";
 
-const SABOTAGED = new URL("./sabotaged.ts", import.meta.url);
 const REPLAYED_SEEDS = 2;
 
 test.each(["node", "cluster"])(
