@@ -398,6 +398,7 @@ export class StorageNode implements NodeServices {
   #watch(): void {
     void this.#probe?.run(this.#stopping.signal);
     this.member.monitor.start(() => this.#probe?.failure ?? null, this.#stopping.signal);
+    this.member.health.start(this.#probe);
     const certificates = new CertificateWatch(this.#storage.directory.pki, this.#storage.revoked, this.#listener, this, this.#logger);
     this.audit.start(this.#stopping.signal);
     const who = { role: "local", uid: process.getuid?.() ?? 0 } as const;

@@ -142,7 +142,7 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await untilReported(cluster, (report) => Bun.deepEquals(report.problems.toSorted(), problems), "both nodes to report it");
   await until(async () => Bun.deepEquals((await cluster.status())?.problems.toSorted(), problems), "the command to show it");
   const mount = await TestMount.mount(cluster);
-  expect(hasLogged("it hands the tenant to an intact replica")).toBe(false);
+  expect(hasLogged("it hands the tenant to a fit replica")).toBe(false);
   await sh(mount, "rm d/f");
   await mount.unmount();
   await untilReported(cluster, isHealthy, "the cluster to be healthy");

@@ -5,6 +5,7 @@
  *   etcd/          the etcd client; layout/ has the keys, their format and etcd's quota
  *   state/         a watched copy of etcd (cluster-state.ts), and what follows from it: live nodes, replicas, releases and the format
  *   membership/    this node's lease and keys (presence.ts), failover (ownership.ts), and the path of each request (owner-routing.ts)
+ *   fitness/       this node's probes of its network, disk and store, and the choice of a fit owner (fitness.ts)
  *   replication/   the owner's writes to etcd (tenant-log.ts), which replicas read (log-reader.ts) and apply (shard-logs.ts)
  *   namespaces/    the tenants and their namespaces
  *   grants/        revocations and the records of grants, which every node has
@@ -23,7 +24,6 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
 import { Findings } from "#node/monitoring/health/findings.ts";
 import { etcdLedgers } from "./chunks/etcd-ledger.ts";
@@ -33,6 +33,8 @@ import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError } from "./etcd/grpc.ts";
 import type { Change, KeyEvent } from "./etcd/messages.ts";
 import { waitForEtcd } from "./etcd/wait-for-etcd.ts";
+import { Fitness } from "./fitness/fitness.ts";
+import { HealthReporter } from "./fitness/health-reporter.ts";
 import { MIRROR_PREFIX } from "./grants/file-mirror.ts";
 import { SharedGrants } from "./grants/shared-grants.ts";
 import { Housekeeping } from "./housekeeping.ts";
@@ -41,12 +43,14 @@ import { EtcdQuota } from "./layout/etcd-quota.ts";
 import { EtcdWriter } from "./layout/etcd-writer.ts";
 import { Key } from "./layout/key-layout.ts";
 import type { Member, OwnServer } from "./member.ts";
+import { Balancer } from "./membership/balancer.ts";
 import { followClusterCa } from "./membership/cluster-ca.ts";
 import { ClusterSessions } from "./membership/cluster-sessions.ts";
 import { NodeLease } from "./membership/node-lease.ts";
 import { OwnerRouting } from "./membership/owner-routing.ts";
 import { Ownership, type TenantHost } from "./membership/ownership.ts";
 import { Presence } from "./membership/presence.ts";
+import { Successors } from "./membership/successors.ts";
 import { ClusterTenants } from "./namespaces/cluster-tenants.ts";
 import { ClusterKeys } from "./replication/cluster-keys.ts";
 import { ClusterPeers } from "./replication/cluster-peers.ts";
@@ -109,6 +113,9 @@ export class ClusterMember implements Member {
   readonly grants: SharedGrants;
   readonly monitor: ClusterMonitor;
   readonly ownership: Ownership;
+  readonly health: HealthReporter;
+  readonly #successors: Successors;
+  readonly #balancer: Balancer;
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
   readonly #etcdQuota: EtcdQuota;
@@ -183,21 +190,30 @@ export class ClusterMember implements Member {
       fetch: (address, tenant) => fetchKeys(address, this.peers.identity, tenant),
       shredHere: (tenant) => host.shred(tenant),
     });
-    this.findings = new Findings(logger, (tenant) => this.ownership.yieldIfCorrupt(tenant));
+    this.findings = new Findings(logger, (tenant) => this.ownership.yieldIfUnfit(tenant));
     const replica = { ...base, host, logs: this.logs, keys: this.keys, findings: this.findings };
-    this.peers = new ClusterPeers({ ...replica, cluster: file.cluster });
+    this.peers = new ClusterPeers({ ...replica, cluster: file.cluster, onClient: () => this.health.own.network.noteClientConnection() });
     this.#corrupt = new CorruptCopies(replica);
     const surplus = new SurplusCopies(replica);
     this.#copies = new Copies({ ...replica, surplus, corrupt: this.#corrupt, identity: () => this.peers.identity });
 
-    this.ownership = new Ownership({
-      ...replica,
-      isReady: (tenant) => this.#started && this.logs.isComplete(tenant) && this.keys.isComplete(tenant),
-      isPoorChoice: (tenant) => this.#isPoorChoice(tenant),
-      shouldYield: (tenant) => this.#corrupt.shouldYield(tenant),
+    this.health = new HealthReporter({
+      ...base,
+      isJoined: () => this.#presence.isJoined,
+      identity: () => this.peers.identity,
+      onUnfit: () => {
+        for (const tenant of this.ownership.tenants) this.ownership.yieldIfUnfit(tenant);
+      },
     });
-    const owner = { ...replica, ownership: this.ownership };
-    this.routing = new OwnerRouting(owner);
+    this.#successors = new Successors(state);
+    const candidate = { ...replica, fitness: new Fitness({ ...replica, health: this.health }), successors: this.#successors };
+    this.ownership = new Ownership({
+      ...candidate,
+      isReady: (tenant) => this.#started && this.logs.isComplete(tenant) && this.keys.isComplete(tenant),
+    });
+    const owner = { ...candidate, ownership: this.ownership };
+    this.#balancer = new Balancer({ ...owner, mustWait: () => this.#mustPostponeBalance });
+    this.routing = new OwnerRouting({ ...owner, balancer: this.#balancer, onRequest: (tenant) => this.#noteRequest(tenant) });
     this.tenants = new ClusterTenants(owner);
     this.ledgers = etcdLedgers(owner);
     this.sessions = new ClusterSessions(state, (tenant) => this.ownership.logOf(tenant));
@@ -211,6 +227,7 @@ export class ClusterMember implements Member {
       surplus,
       retention: new LogRetention(base),
       monitor: this.monitor,
+      balancer: this.#balancer,
       corrupt: this.#corrupt,
       considerAll: () => this.#considerAll(),
     });
@@ -295,6 +312,8 @@ export class ClusterMember implements Member {
   #changed(event: KeyEvent, before: string | null): void {
     const [kind, name = ""] = event.key.split("/");
     if (kind === Key.member.kind || kind === Key.drain.kind) this.#placement.membersChanged();
+    this.health.changed(kind);
+    this.#balancer.changed(kind, name);
     this.logs.changed(event, before);
     if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
     if (kind === Key.file.kind) this.#files.changed(event.key.slice(Key.file.below().length));
@@ -303,6 +322,7 @@ export class ClusterMember implements Member {
     if (kind === Key.owner.kind) this.ownership.changed(name);
     this.nodes.changed(kind);
     if (!this.#started) return;
+    if (kind === Key.successor.kind && !event.deleted) this.#successors.note(name, Buffer.from(event.value).toString());
     if (kind === Key.drain.kind && !event.deleted) this.#considerAll();
     if (kind === Key.tenant.kind && !event.deleted) this.#consider(name);
     if (kind === Key.keys.kind || kind === Key.keymark.kind || kind === Key.shredded.kind) this.keys.changed(name);
@@ -316,14 +336,18 @@ export class ClusterMember implements Member {
     this.keys.changed(tenant);
     this.logs.consider(tenant);
     this.ownership.consider(tenant);
-    this.ownership.yieldIfCorrupt(tenant);
+    this.ownership.yieldIfUnfit(tenant);
     this.ownership.leaveIfDrained(tenant);
   }
 
-  #isPoorChoice(tenant: string): boolean {
-    const { node, directory } = this.#options;
-    const isFit = this.#placement.replicasOf(tenant).includes(node) && !new DiskReserve(directory).isFull;
-    return isFit ? this.#corrupt.shouldYield(tenant) : this.#corrupt.hasIntactReplica(tenant);
+  #noteRequest(tenant: string): void {
+    this.health.own.network.noteClientRequest();
+    this.#balancer.noteRequest(tenant);
+  }
+
+  /** A busy node may be admitting mounts, a handover fails a backup, and a node of 0.7.0 would claim a tenant that is meant for another. */
+  get #mustPostponeBalance(): boolean {
+    return this.health.own.isBusy || this.peers.isCopying || this.health.all.size < this.nodes.count || this.#etcdQuota.isFull;
   }
 
   /** Other nodes may own this node's tenants by now. */
@@ -338,6 +362,7 @@ export class ClusterMember implements Member {
     this.#stopped = true;
     this.#presence.stop();
     this.#housekeeping.stop();
+    this.health.stop();
     this.peers.stop();
     this.keys.stop();
     this.#files.stop();

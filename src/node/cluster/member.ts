@@ -21,6 +21,7 @@ import type { SharedLogs, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { Findings, ShardName } from "#node/monitoring/health/findings.ts";
 import type { Tenant, TenantSettings } from "#node/tenant/tenant.ts";
 import type { Receipts } from "./chunks/receipts.ts";
+import type { HealthReporter } from "./fitness/health-reporter.ts";
 import type { ChunkPeerServices, PeerConnection } from "./replication/peer-connection.ts";
 import type { PeerLinks } from "./replication/peer-links.ts";
 import type { SnapshotFeature } from "./state/format-upgrade.ts";
@@ -41,6 +42,7 @@ export interface Member {
   readonly tenants: Tenants;
   readonly grants: GrantSharing;
   readonly monitor: Monitor;
+  readonly health: Pick<HealthReporter, "start">;
   /** Local changes that have not reached the other nodes. */
   readonly problems: readonly string[];
   /** Aborts when another process has taken this node's id. The node must stop. */

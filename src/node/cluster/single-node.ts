@@ -71,6 +71,7 @@ export function singleNode({ directory, database, ledgers, tenants, announce, lo
     tenants: ownTenants(tenants),
     grants: OWN_GRANTS,
     monitor: { start: () => undefined, view: () => null },
+    health: { start: () => undefined },
     problems: [],
     displaced: new AbortController().signal,
     identify: () => ensureCluster(directory.pki, hostname()),

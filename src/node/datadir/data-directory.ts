@@ -24,6 +24,7 @@
  *     DIR/snapshot/                              the snapshot of a running backup; see backup/
  *     DIR/backup-work/                           a copy of that snapshot, during a backup to an object store
  *     DIR/member                                 marks a cluster node; see requireAlone
+ *     DIR/probe                                  synced by a cluster node to test its disk; see cluster/fitness/disk-checks.ts
  *     DIR/importing                              becomes `member` when kiseki cluster import finishes
  *     DIR/restoring  DIR/restored                a restore is unfinished; it finished, and the node has not started since
  *     DIR/reserve-0 ... reserve-4                allocated space for a full disk; see disk/disk-reserve.ts
@@ -121,6 +122,9 @@ export class DataDirectory {
   }
   get member(): string {
     return join(this.path, "member");
+  }
+  get probe(): string {
+    return join(this.path, "probe");
   }
   get importing(): string {
     return join(this.path, "importing");

@@ -31,15 +31,18 @@ function directoryCheck(shared: SharedDirectory): Check {
   return () => access(shared.path, constants.R_OK | constants.W_OK).then(() => shared.require());
 }
 
+async function lookUpNothing(store: ChunkStore): Promise<void> {
+  await store.exists(crypto.getRandomValues(new Uint8Array(CHUNK_ID_BYTES)));
+}
+
 /**
  * Looks up a nonexistent chunk in each tenant's store in turn, since access may differ. It stays on a failing store until that responds.
  */
-function objectStoreCheck(stores: ChunkStores, tenants: Tenants): Check {
-  const common = stores.of(PROBE_TENANT);
+function objectStoreCheck(common: ChunkStore, tenants: Tenants): Check {
   let turn = 0;
   return async () => {
     const store = [...tenants.values()][turn % (tenants.size + 1)]?.chunks ?? common;
-    await store.exists(crypto.getRandomValues(new Uint8Array(CHUNK_ID_BYTES)));
+    await lookUpNothing(store);
     turn++;
   };
 }
@@ -48,15 +51,21 @@ function objectStoreCheck(stores: ChunkStores, tenants: Tenants): Check {
 export function probeFor(directory: DataDirectory, stores: ChunkStores, tenants: Tenants, logger: Logger): StoreProbe | null {
   const shared = SharedDirectory.of(directory);
   if (shared !== null) return new StoreProbe(directoryCheck(shared), logger);
-  return readPlace(directory.chunksPlace) === null ? null : new StoreProbe(objectStoreCheck(stores, tenants), logger);
+  if (readPlace(directory.chunksPlace) === null) return null;
+  const common = stores.of(PROBE_TENANT);
+  return new StoreProbe(objectStoreCheck(common, tenants), logger, () => lookUpNothing(common));
 }
 
 export class StoreProbe {
+  /** Checks only the store that all nodes probe. A tenant's own store is probed by its owner alone, so nodes cannot compare results. */
+  readonly checkCommon: Check;
   readonly #check: Check;
   readonly #logger: Logger;
   #failure: string | null = null;
+  #isWaiting = false;
 
-  constructor(check: Check, logger: Logger) {
+  constructor(check: Check, logger: Logger, checkCommon: Check = check) {
+    this.checkCommon = checkCommon;
     this.#check = check;
     this.#logger = logger;
   }
@@ -66,14 +75,21 @@ export class StoreProbe {
     return this.#failure;
   }
 
+  /** Whether a probe is in flight, or the last one has failed. */
+  get isSuspect(): boolean {
+    return this.#isWaiting || this.#failure !== null;
+  }
+
   /** Probes until `stop`, one at a time, so that requests don't pile up at a store that hangs. Never rejects. */
   async run(stop: AbortSignal): Promise<void> {
     while (!stop.aborted) {
       const late = setTimeout(() => this.#found(`no response within ${RESPONSE_TIMEOUT_MS / 1_000} s`), RESPONSE_TIMEOUT_MS).unref();
+      this.#isWaiting = true;
       const failure = await this.#check().then(
         () => null,
         (error: unknown) => messageOf(error).slice(0, REASON_MAX_LENGTH),
       );
+      this.#isWaiting = false;
       clearTimeout(late);
       if (stop.aborted) return;
       this.#found(failure);

@@ -41,6 +41,8 @@ export const Key = {
   servers: keyKind("servers", "NODE"),
   /** `ok`, or why it cannot reach the chunk store, while it is live. */
   store: keyKind("store", "NODE"),
+  /** Its faults and the nodes that it cannot reach, while it is live. */
+  health: keyKind("health", "NODE"),
   /** The `TENANT/NAMESPACE` of which it fetches a copy, or empty, while it is live. */
   copying: keyKind("copying", "NODE"),
   /** Why it refuses to serve, delete or back up. */
@@ -55,6 +57,8 @@ export const Key = {
   folder: keyKind("folder", "NODE"),
   /** The tenant's owner; the key's revision is the ownership epoch. */
   owner: keyKind("owner", "TENANT"),
+  /** The node that should claim the tenant next. */
+  successor: keyKind("successor", "TENANT"),
   /** The tenant exists. */
   tenant: keyKind("tenant", "TENANT"),
   /** The data directory that it is being imported from. */

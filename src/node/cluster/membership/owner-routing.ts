@@ -4,17 +4,25 @@
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import type { Fitness } from "../fitness/fitness.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { Routing } from "../member.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
+import type { Balancer } from "./balancer.ts";
 import type { Ownership } from "./ownership.ts";
+import type { Successors } from "./successors.ts";
 
 export interface OwnerRoutingOptions {
   readonly node: string;
   readonly state: ClusterState;
   readonly writer: EtcdWriter;
   readonly ownership: Ownership;
+  readonly prefix: string;
+  readonly fitness: Fitness;
+  readonly balancer: Balancer;
+  readonly successors: Successors;
+  readonly onRequest: (tenant: string) => void;
   readonly replicasOf: (tenant: string) => string[];
 }
 
@@ -38,7 +46,8 @@ export class OwnerRouting implements Routing {
   }
 
   response<T>(tenant: string, work: () => MaybePromise<T>): MaybePromise<T> {
-    const { state, ownership } = this.#options;
+    const { state, ownership, fitness, onRequest } = this.#options;
+    onRequest(tenant);
     const log = ownership.serving(tenant);
     if (log === null) {
       if (state.text(Key.owner(tenant)) === null) this.#findOwner(tenant).catch(() => undefined);
@@ -62,23 +71,37 @@ export class OwnerRouting implements Routing {
       },
       async (error: unknown) => {
         await confirm();
+        const isIoError = !(error instanceof NodeError) || error.code === "io";
+        const isServing = (): boolean => ownership.serving(tenant) === log;
+        if (isIoError && ((await fitness.outlastFault(tenant, isServing)) || !isServing())) throw this.#moved(tenant);
         throw error;
       },
     );
   }
 
   #moved(tenant: string): NodeError {
-    const { node, state } = this.#options;
-    const owner = state.text(Key.owner(tenant));
+    const { node, state, successors } = this.#options;
+    const owner = state.text(Key.owner(tenant)) ?? successors.of(tenant);
     const isOther = owner !== null && owner !== node;
     return new NodeError("moved", (isOther ? state.text(Key.node(owner)) : null) ?? "");
   }
 
-  /** For a tenant without an owner: claims it if this node is a replica, or else announces it to its replicas. @throws GrpcError */
+  /**
+   * Leaves a new tenant to the replica that owns the fewest. Otherwise it claims the ownerless tenant if this node is a replica, or else
+   * announces it to its replicas. @throws GrpcError
+   */
   async #findOwner(tenant: string): Promise<void> {
-    const { node, state, writer, ownership, replicasOf } = this.#options;
+    const { node, prefix, state, writer, ownership, balancer, successors, replicasOf } = this.#options;
     const key = Key.tenant(tenant);
-    if (replicasOf(tenant).includes(node)) await ownership.claim(tenant);
+    const first = state.text(key) === null && successors.of(tenant) === null ? balancer.firstOwner(tenant) : null;
+    if (first !== null) successors.note(tenant, first);
+    if (first !== null && first !== node) {
+      const changes = [
+        { put: Key.successor(tenant), value: first },
+        { put: key, value: "" },
+      ];
+      await writer.writeIf([{ key: prefix + key, modRevision: 0 }], changes);
+    } else if (replicasOf(tenant).includes(node)) await ownership.claim(tenant);
     else if (state.text(key) === null) await writer.write([{ put: key, value: "" }]);
   }
 }

@@ -13,29 +13,34 @@ import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
+import type { Fitness } from "../fitness/fitness.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import { TenantLog } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { canOwn } from "../state/holdings.ts";
+import { describeCauses } from "../state/node-health.ts";
 import { ranked } from "../state/placement.ts";
 import type { NodeLease } from "./node-lease.ts";
+import type { Successors } from "./successors.ts";
 
 /** Each rank delays a node's claim by this much. */
 const RANK_DELAY_MS = 100;
 /** After a failed failover, a node abstains for this long. As the first choice it would otherwise always win again. */
 const GAVE_UP_MS = 5_000;
 
-/** A node that is a poor choice leaves the first claim to intact replicas for this long. They may be unable to serve. */
+/** A node that is a poor choice leaves the first claim to fit replicas for this long. They may be unable to serve. */
 const YIELD_MS = 5_000;
-/** It hands a tenant over at most this often, because each attempt pauses the clients. */
+/** An unfit node hands a tenant over at most this often, because each attempt pauses the clients. */
 const YIELD_INTERVAL_MS = 60_000;
 
 /** Timeout for pending writes during a handover. etcd may be at its quota. */
 const HAND_OVER_MS = 5_000;
 /** Timeout for the chunk deletions in flight before a handover. The tenant is served meanwhile. */
 const DELETIONS_MS = 10_000;
+/** Timeout for closing the tenant's databases before a successor may start. They never close on a hung disk. */
+const CLOSE_MS = 1_000;
 
 /** Implemented by the storage node. */
 export interface TenantHost {
@@ -56,10 +61,8 @@ export interface OwnershipOptions {
   readonly host: TenantHost;
   /** Whether this node has all that serving the tenant needs. */
   readonly isReady: (tenant: string) => boolean;
-  /** Whether this node's metadata of the tenant is corrupt, and another replica's is not. */
-  readonly shouldYield: (tenant: string) => boolean;
-  /** Whether an intact replica would be a better owner than this node. */
-  readonly isPoorChoice: (tenant: string) => boolean;
+  readonly fitness: Fitness;
+  readonly successors: Successors;
   readonly replicasOf: (tenant: string) => string[];
   readonly logger: Logger;
 }
@@ -96,7 +99,7 @@ export class Ownership {
   readonly #released = new Map<string, number>();
   /** The epoch under which this node last served each tenant. */
   readonly #served = new Map<string, number>();
-  /** When this node first left an ownerless tenant to intact replicas, and when it last handed one over to them (performance.now()). */
+  /** When this node first left an ownerless tenant to fit replicas, and when it last handed one over to them (performance.now()). */
   readonly #yieldingSince = new Map<string, number>();
   readonly #yieldedAt = new Map<string, number>();
   #stopped = false;
@@ -141,6 +144,7 @@ export class Ownership {
   /** owner/<tenant> has changed. */
   changed(tenant: string): void {
     this.#yieldingSince.delete(tenant);
+    if (this.#options.state.text(Key.owner(tenant)) !== null) this.#options.successors.forget(tenant);
     const claim = this.#claimOf(tenant);
     if (this.#owned.get(tenant)?.epoch !== claim?.epoch) this.lose(tenant);
     if (claim === null) this.consider(tenant);
@@ -149,9 +153,12 @@ export class Ownership {
 
   /** Schedules a claim if the tenant has no owner. */
   consider(tenant: string): void {
-    const { state, replicasOf, node } = this.#options;
+    const { state, replicasOf, node, successors } = this.#options;
+    const epoch = this.#claimOf(tenant)?.epoch;
+    // A deletion has failed. Its repetition must not queue behind a change that waits for a hung disk.
+    if (epoch !== undefined && epoch === this.#released.get(tenant)) void this.#release(tenant, epoch);
     // This node still has the key, so no other node can serve the tenant.
-    if (this.#claimOf(tenant) !== null && !this.#owned.has(tenant)) this.changed(tenant);
+    else if (epoch !== undefined && !this.#owned.has(tenant)) this.changed(tenant);
     const choices = ranked(
       tenant,
       replicasOf(tenant).filter((replica) => state.text(Key.node(replica)) !== null),
@@ -159,15 +166,18 @@ export class Ownership {
     const rank = choices.includes(node) ? choices.indexOf(node) : choices.length;
     if (state.text(Key.node(node)) === null || this.#trying.has(tenant) || state.text(Key.owner(tenant)) !== null) return;
     this.#trying.add(tenant);
-    setTimeout(() => {
-      this.#trying.delete(tenant);
-      this.claim(tenant).catch(() => undefined);
-    }, rank * RANK_DELAY_MS);
+    setTimeout(
+      () => {
+        this.#trying.delete(tenant);
+        this.claim(tenant).catch(() => undefined);
+      },
+      successors.of(tenant) === node ? 0 : rank * RANK_DELAY_MS,
+    );
   }
 
   /** @throws GrpcError */
   async claim(tenant: string): Promise<void> {
-    const { etcd, prefix, node, state, lease, isReady } = this.#options;
+    const { etcd, prefix, node, state, lease, isReady, successors } = this.#options;
     if (
       this.#stopped ||
       this.#claiming.has(tenant) ||
@@ -175,6 +185,7 @@ export class Ownership {
       state.text(Key.drain(node)) !== null ||
       state.text(Key.owner(tenant)) !== null ||
       performance.now() < (this.#left.get(tenant) ?? 0) ||
+      (successors.of(tenant) ?? node) !== node ||
       !isReady(tenant) ||
       this.#isYielding(tenant)
     )
@@ -183,29 +194,45 @@ export class Ownership {
     const changes = [
       { put: owner, value: node, lease: lease.id },
       { put: prefix + Key.tenant(tenant), value: "" },
+      { remove: prefix + Key.successor(tenant) },
     ];
     this.#claiming.add(tenant);
     await etcd.txn([{ key: owner, modRevision: 0 }], changes).finally(() => this.#claiming.delete(tenant));
   }
 
   #isYielding(tenant: string): boolean {
-    if (!this.#options.isPoorChoice(tenant)) return false;
+    if (!this.#options.fitness.isPoorChoice(tenant)) return false;
     const sinceMs = this.#yieldingSince.get(tenant) ?? performance.now();
     this.#yieldingSince.set(tenant, sinceMs);
     return performance.now() - sinceMs < YIELD_MS;
   }
 
-  /** Hands the tenant to an intact replica, if this node's copy is corrupt. A request that has just met the corruption is redirected. */
-  yieldIfCorrupt(tenant: string): void {
-    const { shouldYield, etcdQuota, logger } = this.#options;
+  /** Hands the tenant to a fit replica, if this node is unfit. A request that has just met the fault is redirected. */
+  yieldIfUnfit(tenant: string): void {
+    const { fitness, successors, etcdQuota, logger } = this.#options;
     const isRecent = performance.now() - (this.#yieldedAt.get(tenant) ?? Number.NEGATIVE_INFINITY) < YIELD_INTERVAL_MS;
-    const owned = this.#owned.get(tenant);
+    const claim = this.#claimOf(tenant);
     // A full etcd would refuse the next owner's claim.
-    if (owned === undefined || this.serving(tenant) === null || isRecent || etcdQuota.isFull || !shouldYield(tenant)) return;
+    if (claim === null || isRecent || etcdQuota.isFull) return;
+    const faults = fitness.faultsFor(tenant);
+    const successor = successors.leastLoaded(fitness.betterOwners(tenant, faults));
+    if (successor === null) return;
     this.#yieldedAt.set(tenant, performance.now());
-    logger.info({ tenant }, "this node's metadata of the tenant is corrupt: it hands the tenant to an intact replica");
-    owned.serving = false;
-    void this.#handOver(tenant);
+    logger.info({ tenant, successor, cause: describeCauses(faults) }, "this node is unfit: it hands the tenant to a fit replica");
+    successors.note(tenant, successor);
+    const owned = this.#owned.get(tenant);
+    if (owned?.serving === true && owned.epoch === claim.epoch) {
+      owned.serving = false;
+      void this.#handOver(tenant, successor);
+    } else {
+      // The fault has stalled a failover to this node, or an earlier handover.
+      void this.#release(tenant, claim.epoch, successor);
+    }
+  }
+
+  /** Hands the tenant to this replica, if this node serves it. */
+  async moveTo(tenant: string, successor: string): Promise<void> {
+    if (this.serving(tenant) !== null) await this.#handOver(tenant, successor);
   }
 
   /** If this node is drained, it hands the tenant over as soon as a replica can serve it. */
@@ -305,30 +332,36 @@ export class Ownership {
   }
 
   /** Deletes the key of this epoch, and no later one. After a failure, housekeeping finds the key and sends the deletion again. */
-  async #release(tenant: string, epoch: number): Promise<void> {
-    const { etcd, prefix } = this.#options;
+  async #release(tenant: string, epoch: number, successor?: string): Promise<void> {
+    const { etcd, prefix, lease } = this.#options;
     const key = prefix + Key.owner(tenant);
     this.#released.set(tenant, Math.max(epoch, this.#released.get(tenant) ?? 0));
     const owned = this.#owned.get(tenant);
     // The tenant was reloaded under the same key while the handover waited.
     if (owned?.epoch === epoch) this.lose(tenant);
-    await etcd.txn([{ key, modRevision: epoch }], [{ remove: key }]).catch(() => undefined);
+    // The successor comes first, so that every node knows it when it sees the deletion.
+    const named = successor === undefined ? [] : [{ put: prefix + Key.successor(tenant), value: successor, lease: lease.id }];
+    await etcd.txn([{ key, modRevision: epoch }], [...named, { remove: key }]).catch(() => undefined);
   }
 
   /** Hands a tenant over, after its pending deletions and writes. */
-  async #handOver(tenant: string): Promise<void> {
+  async #handOver(tenant: string, successor?: string): Promise<void> {
     const owned = this.#owned.get(tenant);
     if (owned === undefined) return;
-    owned.leaving ??= this.#leave(tenant, owned);
+    owned.leaving ??= this.#leave(tenant, owned, successor);
     await owned.leaving;
   }
 
-  async #leave(tenant: string, owned: Owned): Promise<void> {
+  async #leave(tenant: string, owned: Owned, successor?: string): Promise<void> {
     if (owned.deletions.size > 0) await withTimeout(Promise.all(owned.deletions), owned.serving ? DELETIONS_MS : HAND_OVER_MS);
     owned.serving = false;
     await withTimeout(owned.log.barrier() ?? Promise.resolve(), HAND_OVER_MS);
     this.lose(tenant);
-    this.#enqueue(tenant, () => this.#release(tenant, owned.epoch));
+    if (successor === undefined) this.#enqueue(tenant, () => this.#release(tenant, owned.epoch));
+    else {
+      await withTimeout(this.#changes.get(tenant) ?? Promise.resolve(), CLOSE_MS);
+      await this.#release(tenant, owned.epoch, successor);
+    }
     await this.#changes.get(tenant);
   }
 

@@ -12,6 +12,8 @@ export interface ClusterPeersOptions extends Pick<PeerServices, "cluster" | "dir
   readonly keys: ClusterKeys;
   readonly logs: ShardLogs;
   readonly host: Pick<PeerServices, "copy" | "hold">;
+  /** Called for each accepted connection that is not a node's. */
+  readonly onClient: () => void;
 }
 
 export class ClusterPeers implements Peers {
@@ -20,6 +22,7 @@ export class ClusterPeers implements Peers {
   readonly #copyQueue = new KeyedSerial();
   #tls: TlsIdentity | null = null;
   #chunkHost: ChunkHost | null = null;
+  readonly #holds = new Set<() => void>();
   #stopped = false;
 
   readonly call: Peers["call"] = (address, op, request) => this.#links.call(address, op, request);
@@ -47,8 +50,11 @@ export class ClusterPeers implements Peers {
   }
 
   accept(connection: Connection, version: string): PeerConnection | null {
-    const { cluster, directory, keys, logs, host } = this.#options;
-    if (!connection.peer.sanUris.some((uri) => uri.startsWith(`spiffe://${cluster}/node/`))) return null;
+    const { cluster, directory, keys, logs, host, onClient } = this.#options;
+    if (!connection.peer.sanUris.some((uri) => uri.startsWith(`spiffe://${cluster}/node/`))) {
+      onClient();
+      return null;
+    }
     return new PeerConnection({
       cluster,
       version,
@@ -62,8 +68,22 @@ export class ClusterPeers implements Peers {
         if (!logs.namespaces(tenant).includes(namespace)) throw new NodeError("not_found", `no namespace ${namespace}`);
         return await host.copy(tenant, namespace, path);
       },
-      hold: (onBroken) => host.hold(onBroken),
+      hold: (onBroken) => this.#hold(onBroken),
     });
+  }
+
+  /** Whether a backup, a verification or a replica is reading copies from this node. */
+  get isCopying(): boolean {
+    return this.#holds.size > 0;
+  }
+
+  #hold(onBroken: () => void): () => void {
+    const release = this.#options.host.hold(onBroken);
+    this.#holds.add(release);
+    return () => {
+      this.#holds.delete(release);
+      release();
+    };
   }
 
   stop(): void {

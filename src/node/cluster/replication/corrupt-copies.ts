@@ -1,7 +1,7 @@
 /**
  * Tracks which nodes' copies of a namespace are corrupt, in corrupt/<node>/<tenant>/<namespace>. Any node or `serve --verify` puts such a
  * key, and only the named node removes it. A corrupt copy still follows the log, because it may be the best that is left. But it serves no
- * snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica (ownership.ts).
+ * snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica (fitness.ts).
  *
  * A corrupt owner hands its tenant over at most once a minute. A replica with a corrupt copy becomes the owner only if no intact one does
  * within 5 s. Copies are not merged.
@@ -52,13 +52,8 @@ export class CorruptCopies {
     ];
   }
 
-  /** Whether this node has a corrupt copy, and another could serve the tenant without one. */
-  shouldYield(tenant: string): boolean {
-    return this.#options.findings.shards.some((shard) => shard.tenant === tenant) && this.hasIntactReplica(tenant);
-  }
-
   /** Whether a node other than this one and `except` can become the owner, and has no copy that is known to be corrupt. */
-  hasIntactReplica(tenant: string, except = ""): boolean {
+  hasIntactReplica(tenant: string, except: string): boolean {
     const { node: self, state, logs, replicasOf } = this.#options;
     const namespaces = logs.namespaces(tenant);
     return replicasOf(tenant).some((node) => node !== self && node !== except && canOwnIntact(state, node, tenant, namespaces));

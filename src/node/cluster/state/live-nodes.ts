@@ -77,7 +77,7 @@ export class LiveNodes implements Nodes {
   /** A key of this kind has changed. */
   changed(kind: string | undefined): void {
     if (kind === Key.owner.kind || kind === Key.node.kind) this.#announce();
-    if (kind === Key.node.kind || kind === Key.servers.kind) this.#serversChanged();
+    if (kind === Key.node.kind || kind === Key.servers.kind || kind === Key.health.kind) this.#serversChanged();
   }
 
   /** A server that only restarts is no news. */

@@ -2,6 +2,7 @@
 import { z } from "zod";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "./cluster-state.ts";
+import { healthOf } from "./node-health.ts";
 
 /** Fields of later releases are ignored. */
 const serversSchema = z.array(z.object({ address: z.string(), isUp: z.boolean() }));
@@ -18,9 +19,12 @@ export function serversOf(state: Pick<ClusterState, "text" | "modRevision">, nod
   }
 }
 
-/** The addresses over which mounts spread their chunks. */
+/** The addresses over which mounts spread their chunks. Unfit nodes are left out while another remains. */
 export function chunkServerAddresses(state: Pick<ClusterState, "text" | "modRevision" | "below">): string[] {
-  const addresses = [...state.below(Key.node.below())].flatMap(([node, own]) => {
+  const live = [...state.below(Key.node.below())];
+  // Chunks need no space on the metadata disk.
+  const usable = live.filter(([node]) => (healthOf(state, node)?.faults ?? []).every((fault) => fault === "space"));
+  const addresses = (usable.length > 0 ? usable : live).flatMap(([node, own]) => {
     const servers = serversOf(state, node);
     return servers.length === 0 ? [own] : servers.map(({ address }) => address);
   });

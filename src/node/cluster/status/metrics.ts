@@ -2,6 +2,7 @@
 
 import { by, type PrometheusPage, type Sample } from "#common/metrics/prometheus-page.ts";
 import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
+import { CAUSES } from "../state/node-health.ts";
 import type { ClusterView } from "./monitor.ts";
 import { nodeState } from "./report.ts";
 
@@ -14,6 +15,12 @@ export function addClusterMetrics(page: PrometheusPage, view: ClusterView, named
   for (const node of nodes) states[nodeState(node)]++;
   page.gauge("kiseki_cluster_node_info", "The name of this node in its cluster. Always 1.", [[{ node: view.node }, 1]]);
   page.gauge("kiseki_cluster_nodes", "Nodes of the cluster by state, as last read from etcd.", by("state", states));
+  // Every node reports on all, because Prometheus may not reach the unfit one.
+  page.gauge(
+    "kiseki_cluster_unfit_nodes",
+    "Nodes that are unfit to own tenants, by cause, as last read from etcd.",
+    Object.keys(CAUSES).map((cause) => [{ cause }, nodes.filter(({ unfit }) => unfit?.includes(cause)).length]),
+  );
   page.gauge("kiseki_cluster_lease_valid", "1 while this node holds its lease in etcd; without it, it serves nothing.", one(view.hasLease));
   page.counter("kiseki_cluster_lease_losses_total", "Lease renewals that did not succeed in time.", one(clusterCounts.leaseLosses));
   page.gauge("kiseki_cluster_owned_tenants", "Tenants that this node serves.", one(view.served.length));

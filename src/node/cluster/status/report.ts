@@ -3,6 +3,7 @@
 import { type ClusterFile, etcdOf, prefixOf } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { Key, parseHas, parseLogKey, STORE_OK } from "../layout/key-layout.ts";
+import { accusersOf, type ClusterHealth, clusterHealth, describeCauses } from "../state/node-health.ts";
 import { commonFormat, type NodeRelease, releaseOf } from "../state/node-release.ts";
 import { replicasAmong } from "../state/placement.ts";
 import { type PublishedServer, serversOf } from "../state/published-servers.ts";
@@ -21,6 +22,8 @@ interface ReportedNode extends NodeRelease {
   draining: boolean;
   /** The result of its last probe of the chunk store: STORE_OK, or the failure. null if not reported. */
   store: string | null;
+  /** The causes for which it is unfit to own tenants. null if not reported. */
+  unfit: string[] | null;
   /** Its child processes. Without any, a live node serves chunks itself. */
   chunkServers: PublishedServer[];
 }
@@ -90,6 +93,7 @@ async function read(file: ClusterFile, etcd: EtcdClient) {
     Key.base,
     Key.drain,
     Key.has,
+    Key.health,
     Key.keys,
     Key.member,
     Key.node,
@@ -134,6 +138,14 @@ function etcdProblems(members: readonly ReportedEtcdMember[]): string[] {
   ];
 }
 
+function healthProblems(health: ClusterHealth, node: string): string[] {
+  const { faults, cutOffFrom } = health.get(node) ?? { faults: [], cutOffFrom: accusersOf(health, node) };
+  if (faults.length > 0) return [`node ${node} is unfit: ${describeCauses(faults)}`];
+  // A node whose own network is down reaches nobody.
+  const from = cutOffFrom.filter((other) => health.get(other)?.faults.includes("network") !== true);
+  return from.length === 0 ? [] : [`node ${node} cannot be reached from ${from.join(", ")}`];
+}
+
 /** `newest`: the last delta in the log of each <tenant>/<namespace>; without it no replica counts as behind. */
 export function describeCluster(
   file: ClusterFile,
@@ -143,12 +155,14 @@ export function describeCluster(
 ): ClusterReport {
   const below = (start: string): string[] => [...state.below(start)].map(([name]) => name).sort();
   const byTenant = Map.groupBy(below(Key.ns.below()), (path) => path.slice(0, path.indexOf("/")));
+  const health = clusterHealth(state);
   const nodes = below(Key.member.below()).map((name) => ({
     name,
     address: state.text(Key.node(name)) ?? state.text(Key.member(name)) ?? "",
     alive: state.text(Key.node(name)) !== null,
     draining: state.text(Key.drain(name)) !== null,
     store: state.text(Key.store(name)),
+    unfit: health.get(name)?.faults ?? null,
     ...releaseOf(state, name),
     chunkServers: serversOf(state, name),
   }));
@@ -202,6 +216,7 @@ export function describeCluster(
     ...tenants.flatMap(({ name, replicas }) =>
       replicas.filter(({ lacksKeys }) => lacksKeys).map(({ node }) => `node ${node} needs the data keys of tenant ${name}`),
     ),
+    ...nodes.filter(({ alive }) => alive).flatMap(({ name }) => healthProblems(health, name)),
     ...etcdProblems(members),
     ...[...Map.groupBy(cutOff, ({ store }) => store)].map(
       ([reason, from]) => `the chunk store can't be reached from ${from.map(({ name }) => name).join(", ")}: ${reason}`,
