@@ -98,6 +98,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "{{ $value }} cluster nodes are down" }
+      - alert: KisekiNodeUnfit
+        expr: max by (job, cause) (kiseki_cluster_unfit_nodes) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "a node of the cluster is unfit to own tenants; cause: {{ $labels.cause }}" }
       - alert: KisekiNodeWithoutLease
         expr: kiseki_cluster_lease_valid == 0
         for: 30s

@@ -66,7 +66,7 @@ export class TestCluster {
     mkdirSync(chunks);
     const file = join(directory, "cluster.json");
     const command = ["cluster", "init", ...etcd.options, "--chunks", chunks, "--out", file, ...init];
-    await until(async () => (await run(binary, command)).status === 0, "etcd to respond");
+    await until(async () => (await run(binary, command, { env })).status === 0, "etcd to respond");
     const cluster = new TestCluster(etcd, file, serve, env);
     await Promise.all(names.map((name, i) => cluster.add(name, hosts[i], binary)));
     return cluster;

@@ -23,7 +23,7 @@ const DECAY = 0.9;
 export interface BalancerOptions {
   readonly node: string;
   readonly state: KnownKeys;
-  readonly fitness: Pick<Fitness, "isSteady">;
+  readonly fitness: Pick<Fitness, "isSteady" | "isPoorChoice">;
   readonly successors: Successors;
   readonly ownership: Pick<Ownership, "moveTo">;
   readonly replicasOf: (tenant: string) => string[];
@@ -78,11 +78,12 @@ export class Balancer {
     return setback === undefined || performance.now() >= setback.atMs + setback.waitMs;
   }
 
-  /** The first owner of a new tenant. This node wins a tie, which spares the client a redirect. null: no replica is steady. */
+  /** The first owner of a new tenant. This node wins a tie, which spares the client a redirect. null: no replica qualifies. */
   firstOwner(tenant: string): string | null {
-    const { node: self, successors } = this.#options;
-    const steady = this.#steadyReplicas(tenant, () => true);
-    return successors.leastLoaded(steady.includes(self) ? [self, ...steady] : steady);
+    const { node: self, state, fitness, successors, replicasOf } = this.#options;
+    const isCandidate = replicasOf(tenant).includes(self) && state.text(Key.drain(self)) === null && !fitness.isPoorChoice(tenant);
+    const steady = this.#steadyReplicas(tenant, (node) => node !== self);
+    return successors.leastLoaded(isCandidate ? [self, ...steady] : steady);
   }
 
   #steadyReplicas(tenant: string, qualifies: (node: string) => boolean): string[] {
