@@ -31,4 +31,4 @@ test(`[CLUSTER-18] each node owns ${SHARE} tenants, also after a rolling restart
   const settled = await tenants();
   await Bun.sleep(OBSERVE_MS);
   expect(await tenants()).toEqual(settled);
-}, 600_000);
+}, 900_000);

@@ -60,8 +60,14 @@ async function cutOff(names: readonly string[], isOwner: boolean, isOneWay: bool
   await cluster.untilHealthy();
   const [sick] = names.filter((name) => (name === owner) === isOwner);
   const others = [...names, "client"].filter((name) => name !== sick);
-  await network.disturb([...others.map((other) => [sick, other] as const), ...(isOneWay ? [] : others.map((other) => [other, sick] as const))]);
-  await untilUnfit(cluster, names.map((name) => (name === sick ? ["network"] : [])));
+  await network.disturb([
+    ...others.map((other) => [sick, other] as const),
+    ...(isOneWay ? [] : others.map((other) => [other, sick] as const)),
+  ]);
+  await untilUnfit(
+    cluster,
+    names.map((name) => (name === sick ? ["network"] : [])),
+  );
   await expectNamed(cluster, sick, "the other nodes cannot reach its address");
   await expectWrites(cluster, mount);
   expect((await cluster.owner()) === owner).toBe(!isOwner);
@@ -95,7 +101,10 @@ async function loseStore(rule: ScriptedS3["rule"], isOwner: boolean): Promise<vo
   const [sick] = NODES.filter((name) => (name === owner) === isOwner);
   gateways[NODES.indexOf(sick)].rule = rule;
   await expectWrites(cluster, mount);
-  await untilUnfit(cluster, NODES.map((name) => (name === sick ? ["store"] : [])));
+  await untilUnfit(
+    cluster,
+    NODES.map((name) => (name === sick ? ["store"] : [])),
+  );
   await expectNamed(cluster, sick, "it cannot use the chunk store");
   await until(async () => (await cluster.owner()) !== sick);
   expect((await cluster.owner()) === owner).toBe(!isOwner);
@@ -151,7 +160,12 @@ longTest("[CLUSTER-17] nobody yields while all disks are slow, and the owner doe
   const [owner, epoch] = [await cluster.owner(), await epochOf(cluster)];
   using stack = new DisposableStack();
   // Another file's sync could block the main thread, and end the lease.
-  const hangs = await Promise.all([...cluster.nodes.values()].map(async ({ pid, dataDir }) => ({ pid, hang: stack.use(await hangSyncs(pid, ["-P", join(dataDir, "probe")])) })));
+  const hangs = await Promise.all(
+    [...cluster.nodes.values()].map(async ({ pid, dataDir }) => ({
+      pid,
+      hang: stack.use(await hangSyncs(pid, ["-P", join(dataDir, "probe")])),
+    })),
+  );
   await untilUnfit(cluster, [["disk"], ["disk"], ["disk"]]);
   await Bun.sleep(OBSERVE_MS);
   expect(await epochOf(cluster)).toBe(epoch);

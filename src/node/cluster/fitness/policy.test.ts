@@ -16,7 +16,9 @@ test.each<[string, Record<string, string>, string, string]>([
   ["two nodes, one with clients", { a: "b", b: "a" }, "b", "a"],
   ["clients alone depose nobody", { a: "", b: "" }, "b", ""],
 ])("[CLUSTER-16] isolation: %s", (_, silent, withClients, isolated) => {
-  const health = new Map(Object.entries(silent).map(([node, peers]) => [node, { ...FIT, silentPeers: [...peers], hasClients: withClients.includes(node) }]));
+  const health = new Map(
+    Object.entries(silent).map(([node, peers]) => [node, { ...FIT, silentPeers: [...peers], hasClients: withClients.includes(node) }]),
+  );
   expect(Object.keys(silent).filter((node) => isIsolated(health, node))).toEqual([...isolated]);
 });
 
