@@ -1,0 +1,21 @@
+/** Runs the simulator on a cluster whose nodes fail in part, and with several tenants (docs/internals/SIMULATOR.md). */
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { SEED } from "../../random/settings.ts";
+import { IS_LONG, longTest } from "../../support/long.ts";
+import { MAIN, simulate, TIMEOUT_MS } from "../run-simulator.ts";
+
+setDefaultTimeout(TIMEOUT_MS);
+
+async function expectNoFindings(seeds: number, ...options: string[]): Promise<void> {
+  const result = await simulate(MAIN, ...options, "--seed", SEED, "--count", seeds);
+  expect(result).toEqual({ status: 0, output: `${seeds} seeds from ${SEED}, 0 with findings\n` });
+}
+
+test("a partial fault only pauses applications, and ownership settles", () => expectNoFindings(IS_LONG ? 40 : 1, "--scenario", "unfit"));
+
+test("tenants are balanced after a rolling restart", () =>
+  expectNoFindings(IS_LONG ? 10 : 1, "--scenario", "balance", "--faults", "rolling-restart"));
+
+longTest("tenants leave an unfit node, and are balanced after it has recovered", () =>
+  expectNoFindings(10, "--scenario", "balance", "--faults", "data-network,hung-disk,no-store"),
+);
