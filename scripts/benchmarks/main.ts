@@ -12,6 +12,7 @@ import { publish } from "./publish.ts";
 import { benchBandwidth } from "./scaling/bandwidth.ts";
 import { benchCluster } from "./scaling/cluster.ts";
 import { benchDeletion } from "./scaling/deletion.ts";
+import { benchIdleConnections } from "./scaling/idle-connections.ts";
 import { benchReaders } from "./scaling/readers.ts";
 import { benchServerCost } from "./scaling/server-cost.ts";
 import { CACHE_ENCRYPTION } from "./tables/cache-encryption.ts";
@@ -37,6 +38,7 @@ const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-cpu": benchServerCost,
   "scaling-deletion": benchDeletion,
   "scaling-cluster": benchCluster,
+  "scaling-connections": benchIdleConnections,
   "scaling-readers": benchReaders,
 };
 

@@ -19,12 +19,16 @@ test("[SHARE-19] after an outage of the node's link, the first mount that return
   }
   expect([await late.do("flock f ex"), await early.do("flock f ex")]).toEqual(["ok", "EAGAIN"]);
 
-  await network.disturb([["early", "storage"], ["late", "storage"]]);
+  await network.disturb([
+    ["early", "storage"],
+    ["late", "storage"],
+  ]);
   // The mounts give up their connections, so that TCP's backoff does not decide when they return.
   await Bun.sleep(3.5 * LEASE_MS);
   await network.disturb([["late", "storage"]]);
   expect(await early.do("flock f ex")).toBe("EAGAIN");
-  const status = async (): Promise<string> => runOk(KISEKI, ["status", "--data-addr", node.addr, "--credentials", await node.credentials("t")]);
+  const status = async (): Promise<string> =>
+    runOk(KISEKI, ["status", "--data-addr", node.addr, "--credentials", await node.credentials("t")]);
   expect(await status()).toMatch(/^ {2}recovery t: 1 of 2 clients back; \d+ s left unless more return$/m);
 
   await network.heal();

@@ -11,9 +11,10 @@ async function expectNoFindings(seeds: number, ...options: string[]): Promise<vo
   expect(result).toEqual({ status: 0, output: `${seeds} seeds from ${SEED}, 0 with findings\n` });
 }
 
-test("a partial fault only pauses applications, and ownership settles", () => expectNoFindings(IS_LONG ? 40 : 1, "--scenario", "unfit"));
+test("[CLUSTER-16, CLUSTER-17] a partial fault only pauses applications, and ownership settles", () =>
+  expectNoFindings(IS_LONG ? 40 : 1, "--scenario", "unfit"));
 
-test("tenants are balanced after a rolling restart", () =>
+test("[CLUSTER-18] tenants are balanced after a rolling restart", () =>
   expectNoFindings(IS_LONG ? 10 : 1, "--scenario", "balance", "--faults", "rolling-restart"));
 
 longTest("tenants leave an unfit node, and are balanced after it has recovered", () =>

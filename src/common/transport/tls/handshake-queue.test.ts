@@ -5,7 +5,11 @@ import { HandshakeQueue } from "./handshake-queue.ts";
 function connect(queue: HandshakeQueue, count: number) {
   const paused = new Set<number>();
   const closed: number[] = [];
-  const sockets = Array.from({ length: count }, (_, index) => ({ pause: () => paused.add(index), resume: () => paused.delete(index), terminate: () => closed.push(index) }));
+  const sockets = Array.from({ length: count }, (_, index) => ({
+    pause: () => paused.add(index),
+    resume: () => paused.delete(index),
+    terminate: () => closed.push(index),
+  }));
   for (const socket of sockets) queue.add(socket);
   return { sockets, paused, closed };
 }

@@ -23,7 +23,9 @@ export class NodeListener extends ClientListener<ClientConnection> {
     stopping: AbortSignal,
   ) {
     const hasBacklog = (): boolean => node.scheduler.hasBacklog;
-    super({ transport, host, logger, admission: node.admission, audit: node.audit, stopping, hasBacklog }, (connection) => this.#accept(connection));
+    super({ transport, host, logger, admission: node.admission, audit: node.audit, stopping, hasBacklog }, (connection) =>
+      this.#accept(connection),
+    );
     this.#node = node;
     this.#logger = logger;
   }
