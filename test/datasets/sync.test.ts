@@ -78,10 +78,9 @@ test("[SYNC-2] SIGINT ends a run inside a large file, and the next one continues
   writeFileSync(join(source, "large"), randomBytes(64 * MIB));
   const destination = join(tempDirectory("copy-"), "new");
   const child = Bun.spawn([KISEKI, "sync", source, destination, "--bwlimit", "4M"], { env: cleanEnvironment(), stderr: "pipe" });
-  await until(
-    () => existsSync(destination) && readdirSync(destination).some((name) => statSync(join(destination, name)).size >= 4 * MIB),
-    "the first part",
-  );
+  // A temporary file can be renamed between the listing and its stat.
+  const sizeOf = (name: string): number => statSync(join(destination, name), { throwIfNoEntry: false })?.size ?? 0;
+  await until(() => existsSync(destination) && readdirSync(destination).some((name) => sizeOf(name) >= 4 * MIB), "the first part");
   expect(statSync(destination).mode & 0o777).toBe(0o700);
   child.kill("SIGINT");
   expect([await child.exited, await child.stderr.text()]).toEqual([1, expect.stringContaining("run the same command again to resume")]);
