@@ -5,6 +5,7 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { storeFile } from "../support/mount/l2.ts";
+import { activityOf } from "../support/mount/request-counts.ts";
 import { DelayRelay } from "../support/node/delay-relay.ts";
 import { py } from "../support/posix/posix.ts";
 
@@ -150,12 +151,22 @@ test("POSIX order costs a file's only user no request, except one to write an ex
     'f = os.open("existing", os.O_RDWR); [os.pwrite(f, b"x", i * 7919 % 200 * 5000) for i in range(200)]; os.fsync(f)',
   ];
   // Timers decide when a mount flushes and prefetches, so those requests are left out.
-  const forOrder = 'operation="(?:range\\w+|queue\\w+|inode)"';
+  const forOrder = /^(?:range\w+|queue\w+|inode)$/;
+  // The node's counters would include the other mounts, which check the earlier tests' files for compaction 5 s later.
+  const sentBy = async ({ path }: TestMount): Promise<number> =>
+    Object.entries((await activityOf(path)).node.operations).reduce(
+      (sum, [name, { latency }]) => sum + (forOrder.test(name) ? latency.count : 0),
+      0,
+    );
   const requestsOf = async (mount: TestMount, directory: string): Promise<number[]> => {
     await job(`os.chdir(MOUNTS[0]); os.mkdir("${directory}"); open("${directory}/existing", "w").write("old")`);
     await runOk("ls", [`${mount.path}/${directory}`]);
     const counts: number[] = [];
-    for (const step of steps) counts.push((await job(`os.chdir(f"{MOUNTS[0]}/${directory}"); ${step}`, [mount]))(REQUESTS, forOrder));
+    for (const step of steps) {
+      const before = await sentBy(mount);
+      await job(`os.chdir(f"{MOUNTS[0]}/${directory}"); ${step}`, [mount]);
+      counts.push((await sentBy(mount)) - before);
+    }
     return counts;
   };
   expect(await requestsOf(closeToOpen, "cto")).toEqual([0, 0, 0, 0]);
