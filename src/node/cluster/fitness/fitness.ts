@@ -71,7 +71,9 @@ export class Fitness {
   isSteady(node: string, tenant: string): boolean {
     const { state, logs, health } = this.#options;
     const report = health.all.get(node);
-    if (report === undefined || report.isOnProbation || report.symptoms.length > 0 || report.cutOffFrom.length > 0) return false;
+    if (report === undefined || report.isOnProbation || report.symptoms.length > 0) return false;
+    // An isolated node reaches nobody, which says nothing against the others.
+    if (report.cutOffFrom.some((accuser) => !isIsolated(health.all, accuser))) return false;
     return canOwnIntact(state, node, tenant, logs.namespaces(tenant));
   }
 
