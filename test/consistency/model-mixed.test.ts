@@ -173,6 +173,19 @@ test.each([
   await runOk("python3", [join(import.meta.dir, "size_races.py"), race, String(RACE_ROUNDS), ...paths]);
 });
 
+test("[DIFF-1, UPGRADE-1] a live upgrade keeps a store although the old process had reserved the rest of the quota", async () => {
+  const model = await modelOf("moved peer");
+  const dirty = [there("truncate", APPENDER, 100), there("write", DIRECT, "sync", 0, 20, 5), there("store", PLAIN, 0, 20, 4)];
+  await model.check([
+    ...MIXED.setup,
+    there("write_over_quota", PLAIN, "sync", 0),
+    ...dirty,
+    there("upgrade", PLAIN),
+    there("load", DIRECT, 0, 100),
+  ]);
+  await model.end();
+});
+
 test("[SHARE-3, DIFF-1, UPGRADE-1] random sequences with live upgrades behave as on a local disk, also without a probe", async () => {
   const model = await modelOf("moved peer");
   await model.checkRandom({ ...SIZE, ...MIXED_WITH_UPGRADES, operations: SIZE.operations / 2, shrinks: false });

@@ -25,6 +25,7 @@ function mountOf(onTaken: () => Promise<void> = async () => undefined) {
         node: { knownStore: null, abandon: () => undefined },
         sessionId: new Uint8Array(16),
       },
+      writer: { space: { rest: () => {} } },
       filesystem: {
         namespaces: [],
         hasFilesOnlyHere: false,

@@ -72,7 +72,7 @@ interface NewProcess {
 }
 
 export interface OutgoingHandoverParts {
-  readonly mount: Pick<OpenedFilesystem, "client" | "filesystem" | "locks" | "attach">;
+  readonly mount: Pick<OpenedFilesystem, "client" | "filesystem" | "writer" | "locks" | "attach">;
   /** See HandedState. */
   readonly isView?: boolean;
   readonly handable: Handable;
@@ -233,6 +233,8 @@ export class OutgoingHandover {
       // Flush most buffered data before the pause.
       await filesystem.syncAll();
       await this.#pause(() => this.#newProcess === newProcess, accepts.has("locks"));
+      // Near a quota, the new process needs this credit at once, for the writeback of mapped pages.
+      mount.writer.space.rest(0);
       const session = handable.describe();
       if ((session.modes?.readings.length ?? 0) > 0 && !accepts.has("datasets"))
         throw new Error("applications still read files of a released dataset: try again when they have closed them");

@@ -87,9 +87,9 @@ export class SpaceCredit {
     if (this.spare < bytes && this.#refusal !== null) throw this.#refusal;
   }
 
-  /** Returns idle credit to the node. */
-  rest(): void {
-    if (this.#asking !== null || !this.#mayHold || this.#owed.writtenBytes > 0 || performance.now() - this.#usedAtMs < IDLE_MS) return;
+  /** Returns credit to the node that has not been used for this long. */
+  rest(idleMs = IDLE_MS): void {
+    if (this.#asking !== null || !this.#mayHold || this.#owed.writtenBytes > 0 || performance.now() - this.#usedAtMs < idleMs) return;
     this.#set(0).then(
       () => {
         this.#mayHold = false;

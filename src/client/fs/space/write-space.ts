@@ -160,11 +160,11 @@ export class WriteSpace implements Owed {
   }
 
   /** Returns idle credit to the node. */
-  rest(): void {
-    this.credit.rest();
+  rest(idleMs?: number): void {
+    this.credit.rest(idleMs);
     for (const quota of this.#quotas.values()) {
       quota.settle();
-      quota.credit.rest();
+      quota.credit.rest(idleMs);
     }
   }
 
