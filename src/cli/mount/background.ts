@@ -25,7 +25,7 @@ import { type MountLaunch, planLaunch } from "./paths/own-paths.ts";
 const READY_STAT_TIMEOUT_MS = 60_000;
 
 /** See MountJob. */
-export type Started = MountConfig & { readonly replaces: string | null; readonly staysInCgroup: boolean };
+export type Started = MountConfig & { readonly replaces: string | null; readonly replacedPid?: number; readonly staysInCgroup: boolean };
 
 type MountProcessConfig = Started & { readonly supervisorSocket: string | null };
 
@@ -113,7 +113,10 @@ export async function resumeMount(): Promise<void> {
 export async function runMountProcess(): Promise<void> {
   await runBackground<MountProcessConfig, number>(async ({ onReady, secrets, ...job }) => {
     const { mountMain } = await import("#client/daemon/mount-process.ts");
-    const { replaces, staysInCgroup, supervisorSocket } = job.config;
+    const { withinMemory } = await import("#client/assembly/memory-budget.ts");
+    const { replaces, replacedPid, staysInCgroup, supervisorSocket } = job.config;
+    // After a live upgrade, this process joins the cgroup of the old one.
+    const config = withinMemory(job.config, job.log, staysInCgroup ? "self" : replacedPid);
     const afterJob = new AbortController();
     const stop = AbortSignal.any([job.stop, afterJob.signal]);
     const tell = (): void => {
@@ -127,6 +130,15 @@ export async function runMountProcess(): Promise<void> {
         job.log.warn({ err: error }, "the command that started the live upgrade has exited");
       }
     };
-    await mountMain({ ...job, stop, supervisorSocket, replaces, staysInCgroup, credentials: decodeCredentials(secrets), onReady: tell });
+    await mountMain({
+      ...job,
+      config,
+      stop,
+      supervisorSocket,
+      replaces,
+      staysInCgroup,
+      credentials: decodeCredentials(secrets),
+      onReady: tell,
+    });
   }, failureOf);
 }

@@ -53,6 +53,7 @@ export interface Replacement {
   readonly config: MountConfig;
   /** The control socket of the current mount process. */
   readonly replaces: string;
+  readonly replacedPid: number;
   /** See MountJob. */
   readonly staysInCgroup: boolean;
 }
@@ -62,7 +63,7 @@ export interface Replacement {
  * @throws CommandError if there is no such mount or it cannot be replaced; ConfigError
  */
 export async function settingsToReplace(mountpoint: string, start: Asked): Promise<Replacement> {
-  const control = controlToReplace(mountpoint);
+  const { control, pid } = processToReplace(mountpoint);
   const settings = await settingsOf(mountpoint, control);
   const before = settings.given.flatMap(({ name, ...rest }): GivenOption[] => (isMountOption(name) ? [{ name, ...rest }] : []));
   // The new process always adopts the mount's current pool.
@@ -76,7 +77,7 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
     kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags,
   );
   requireSame(config, resolveMountConfig(mountpoint, [kept], settings.kernelFlags));
-  return { config, replaces: control, staysInCgroup: start.staysInCgroup === true };
+  return { config, replaces: control, replacedPid: pid, staysInCgroup: start.staysInCgroup === true };
 }
 
 /** Waits until a replaced process has closed its control sockets. Until then, other commands would take its pool for one that is in use. */
@@ -86,7 +87,7 @@ export async function untilRetired(control: string): Promise<void> {
 }
 
 /** @throws CommandError unless this process can replace the mount's */
-function controlToReplace(mountpoint: string): string {
+function processToReplace(mountpoint: string): { control: string; pid: number } {
   const refusal = (why: string): CommandError => new CommandError(ExitStatus.failure, `${mountpoint}: ${why}`);
   if (passedDeviceOf(mountpoint) !== null) throw refusal("a mount on a passed device cannot be replaced; restart its container");
   const mount = mountAt(mountpoint);
@@ -106,7 +107,7 @@ function controlToReplace(mountpoint: string): string {
   if (entry.mountpoint !== mountpoint) throw refusal(`a bind mount or a moved mount of ${printable(entry.mountpoint)}; replace it there`);
   if (entry.control === null) throw refusal(NO_CONTROL);
   if (!isRunning(entry)) throw refusal("its process runs in another pid namespace; replace it there");
-  return entry.control;
+  return { control: entry.control, pid: entry.pid };
 }
 
 async function settingsOf(mountpoint: string, control: string): Promise<MountSettings> {

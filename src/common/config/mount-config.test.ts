@@ -29,6 +29,8 @@ test("defaults", () => {
     cacheMode: null,
     cacheDir: process.geteuid?.() === 0 ? "/tmp/kiseki-cache" : `/tmp/kiseki-cache-${process.geteuid?.()}`,
     cacheL1MaxBytes: 256 * 2 ** 20,
+    hasDefaultCacheDir: true,
+    hasDefaultL1: true,
     transferWorkers: null,
     cacheL2MaxBytes: null,
     cachePoolId: null,

@@ -1,4 +1,5 @@
 /** Opens kiseki:// locations for the duration of one command. */
+import { withinMemory } from "#client/assembly/memory-budget.ts";
 import { openCredentials } from "#client/assembly/open-credentials.ts";
 import type { Location } from "#client/sync/location.ts";
 import { type OpenNamespaces, openNamespaces } from "#client/sync/open-locations.ts";
@@ -30,9 +31,10 @@ export async function withLocations<T>(
   const trash = options.trashDays === undefined ? [] : [{ name: "trash_days" as const, text: options.trashDays, source: "--trash-days" }];
   const layers = optionLayers([...givenNodeOptions(options), ...trash]);
   const given = new GivenOptions(layers.map((layer) => layer.filter(({ name }) => name !== "namespace" && name !== "snapshot")));
-  const config = { ...resolveClientConfig(given), trashDays: given.read("trash_days"), readOnly };
+  const log = createLogger("fatal");
+  const config = { ...withinMemory(resolveClientConfig(given), log), trashDays: given.read("trash_days"), readOnly };
   const credentials = await openCredentials(config);
-  const namespaces = await openNamespaces({ config, credentials, log: createLogger("fatal"), stop, createsRoots: false }, locations);
+  const namespaces = await openNamespaces({ config, credentials, log, stop, createsRoots: false }, locations);
   const result = await work(namespaces).catch(async (error: unknown) => {
     // The work has already waited for the node.
     const { node } = namespaces.opened.client;

@@ -10,7 +10,7 @@ import { MIB } from "#common/protocol/limits.ts";
 /** linux/magic.h */
 const TMPFS_MAGIC = 0x0102_1994;
 /** A client's memory besides L1, as in docs/use/MOUNT.md. */
-const CLIENT_BYTES = 150 * MIB;
+export const CLIENT_BYTES = 150 * MIB;
 /** L2's share of the memory that the client leaves. The rest is for the application. */
 const L2_SHARE = 1 / 4;
 /** A limit of 0 would disable L2, and with it the adoption of a pool that was staged outside the job. */

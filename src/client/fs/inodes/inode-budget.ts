@@ -33,6 +33,8 @@ const IDLE_INODES = 8_192;
  * heap, including the cache, has doubled: with a 256 MiB cache, a tree walk accumulates 300 MiB of garbage.
  */
 const INODES_BEFORE_COLLECTING = 16_384;
+/** Under any memory limit, the cache holds two listings of 4,096 entries, and two of the largest records. */
+const SCALE_MIN = 1 / 8;
 
 /** Implemented by InodeTable. */
 export interface BudgetedCache {
@@ -56,14 +58,18 @@ export class InodeBudget {
   /** A logical time: the number of inodes that were ever added. */
   now = 0;
   readonly #limits: Amounts;
+  readonly #collectAfter: number;
   readonly #caches: BudgetedCache[] = [];
   #evictedAt = 0;
   #newSinceCollection = 0;
   /** The smallest size of the cached extents that was seen since their last eviction. */
   #contentsLowBytes = 0;
 
-  constructor(tags = LIMITS.tags) {
-    this.#limits = { ...LIMITS, tags };
+  /** `memoryScale` lowers the limits in a small cgroup. It spares the entries, because one large directory needs half of them. */
+  constructor(tags = LIMITS.tags, memoryScale = 1) {
+    const scaled = (amount: number): number => Math.floor(amount * Math.max(SCALE_MIN, memoryScale));
+    this.#limits = { ...LIMITS, inodes: scaled(LIMITS.inodes), contentBytes: scaled(LIMITS.contentBytes), tags };
+    this.#collectAfter = scaled(INODES_BEFORE_COLLECTING);
   }
 
   join(cache: BudgetedCache): void {
@@ -80,7 +86,7 @@ export class InodeBudget {
     }
     this.trimContents();
     this.#newSinceCollection += garbage;
-    if (this.#newSinceCollection < INODES_BEFORE_COLLECTING) return;
+    if (this.#newSinceCollection < this.#collectAfter) return;
     this.#newSinceCollection = 0;
     Bun.gc(true);
   }
