@@ -43,6 +43,6 @@ export interface PageTable {
 
 export interface PageColumn {
   readonly name: string;
-  /** The format of its cells. "ago": milliseconds. "fill": the used share of a limit, where 1 is all of it. */
-  readonly unit: "text" | "count" | "bytes" | "ago" | "fill";
+  /** The format of its cells. "ago": milliseconds. "share": 1 is 100 %. "fill": the used share of a limit. */
+  readonly unit: "text" | "count" | "bytes" | "ago" | "share" | "fill";
 }

@@ -23,6 +23,8 @@ const ALWAYS_ALLOWED: ReadonlySet<OpName> = new Set<OpName>([
   "discover",
   "chunkServers",
   "clientList",
+  "clientPage",
+  "trafficGather",
   "nodeStatus",
   "tenantLimit",
   "namespaceLimit",

@@ -24,6 +24,7 @@ function nodeOf(stubs: Record<string, Stub>, sessions: object[] = []): Parameter
     limits: () => ({ perNamespace }),
     sessions: { all: sessions },
     grants: { of: () => 0 },
+    loadOf: () => ({ requests: 2, receivedBytes: 3, sentBytes: 4, threadMs: 1_000 }),
   } as never;
 }
 
@@ -40,6 +41,12 @@ test("[PROJECT-2] of 10,000 namespaces the fullest and the largest are listed, a
     10,
   );
   expect(omitted).toBe(9_994);
+  expect(listed.at(-1)).toMatchObject({
+    requests: 2 * omitted,
+    receivedBytes: 3 * omitted,
+    sentBytes: 4 * omitted,
+    threadSeconds: omitted,
+  });
   expect(listed.slice(0, 3).map(({ namespace, fill }) => [namespace, fill])).toEqual([
     ["closed", 1],
     ["crowded", 0.99],

@@ -30,6 +30,11 @@ export interface NamespaceNumbers {
   readonly snapshots: number | null;
   readonly sessions: number | null;
   readonly grants: number | null;
+  /** The load since the node's start. The bytes are file content. */
+  readonly requests: number;
+  readonly receivedBytes: number;
+  readonly sentBytes: number;
+  readonly threadSeconds: number;
 }
 
 export interface NamespaceListing {
@@ -38,7 +43,7 @@ export interface NamespaceListing {
   readonly omitted: number;
 }
 
-type Viewed = Pick<ViewedNode, "tenants" | "sessions" | "limits" | "grants">;
+type Viewed = Pick<ViewedNode, "tenants" | "sessions" | "limits" | "grants" | "loadOf">;
 /** `ns` is the original name. */
 type Stored = Omit<NamespaceNumbers, "namespace" | "sessions" | "grants"> & { readonly ns: string };
 
@@ -59,7 +64,7 @@ export function listNamespaces(node: Viewed, max: number): NamespaceListing {
   return { listed: others.length === 0 ? listed : [...listed, together(others)], omitted: others.length };
 }
 
-function storedOf({ tenants, limits }: Viewed): Stored[] {
+function storedOf({ tenants, limits, loadOf }: Viewed): Stored[] {
   return [...tenants.values()].flatMap((tenant) => {
     const ofTenant = limits(tenant.name);
     return tenant.namespaces().map(({ name: ns, shard }): Stored => {
@@ -70,7 +75,9 @@ function storedOf({ tenants, limits }: Viewed): Stored[] {
       const { bytes: limitBytes = null, inodes: limitInodes = null } = limitsOfNamespace(ofTenant, ns);
       const fill = Math.max(shareOf(bytes, limitBytes), shareOf(inodes, limitInodes));
       const snapshots = totals?.snapshots ?? null;
-      return { tenant: tenant.name, ns, bytes, inodes, limitBytes, limitInodes, fill: fill < 0 ? null : fill, snapshots };
+      const { requests = 0, receivedBytes = 0, sentBytes = 0, threadMs = 0 } = loadOf(tenant.name, ns) ?? {};
+      const load = { requests, receivedBytes, sentBytes, threadSeconds: threadMs / 1_000 };
+      return { tenant: tenant.name, ns, bytes, inodes, limitBytes, limitInodes, fill: fill < 0 ? null : fill, snapshots, ...load };
     });
   });
 }
@@ -83,10 +90,16 @@ function shareOf(used: number | null, limit: number | null): number {
 
 /** A session or grant can have several namespaces, so their numbers do not add up. */
 function together(others: readonly Stored[]): NamespaceNumbers {
-  const sum = (what: "bytes" | "inodes" | "snapshots"): number | null =>
-    others.some((one) => one[what] === null) ? null : others.reduce((total, one) => total + (one[what] ?? 0), 0);
+  const total = (what: Exclude<keyof Stored, "tenant" | "ns">): number => others.reduce((all, one) => all + (one[what] ?? 0), 0);
+  const sum = (what: "bytes" | "inodes" | "snapshots"): number | null => (others.some((one) => one[what] === null) ? null : total(what));
+  const load = {
+    requests: total("requests"),
+    receivedBytes: total("receivedBytes"),
+    sentBytes: total("sentBytes"),
+    threadSeconds: total("threadSeconds"),
+  };
   const none = { limitBytes: null, limitInodes: null, fill: null, sessions: null, grants: null };
-  return { tenant: OTHERS, namespace: OTHERS, bytes: sum("bytes"), inodes: sum("inodes"), snapshots: sum("snapshots"), ...none };
+  return { tenant: OTHERS, namespace: OTHERS, bytes: sum("bytes"), inodes: sum("inodes"), snapshots: sum("snapshots"), ...none, ...load };
 }
 
 /** The mounts and staging daemons that have each namespace or one of its snapshots open. */

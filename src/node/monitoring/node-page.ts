@@ -5,10 +5,8 @@ import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { clusterTables } from "#node/cluster/status/tables.ts";
 import { serverTables, withServers } from "#node/serving/child-servers/server-view.ts";
 import { listNamespaces } from "./namespace-numbers.ts";
-import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
+import { diskOf, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
 
-/** Clients are listed up to here; kiseki clients has them all. */
-const CLIENTS_MAX = 50;
 /** The metrics have more. */
 const NAMESPACES_MAX = 50;
 /** The operations that upload and download content. */
@@ -32,9 +30,8 @@ export function nodeCounters(node: ViewedNode): PageCounters {
 }
 
 export async function nodePage(node: ViewedNode): Promise<PageData> {
-  await Promise.all([node.servers.refresh(), node.grants.refresh()]);
+  const [clients] = await Promise.all([node.busiestClients.table(), node.servers.refresh(), node.grants.refresh()]);
   const tenants = tenantNumbers(node);
-  const clients = lastingClients(node);
   const cluster = node.monitor.view();
   return {
     kind: "node",
@@ -66,32 +63,7 @@ export async function nodePage(node: ViewedNode): Promise<PageData> {
         ]),
       },
       namespaceTable(node),
-      {
-        title: clients.length > CLIENTS_MAX ? `Clients: the busiest ${CLIENTS_MAX} of ${clients.length}` : "Clients",
-        empty: "Nothing is mounted.",
-        columns: [
-          { name: "host", unit: "text" },
-          { name: "address", unit: "text" },
-          { name: "tenant", unit: "text" },
-          { name: "kind", unit: "text" },
-          { name: "state", unit: "text" },
-          { name: "requests", unit: "count" },
-          { name: "written", unit: "bytes" },
-          { name: "read", unit: "bytes" },
-        ],
-        rows: clients
-          .slice(0, CLIENTS_MAX)
-          .map(({ host, address, tenant, kind, connections, requests, receivedBytes, sentBytes }) => [
-            host,
-            address,
-            tenant,
-            kind,
-            connections > 0 ? "connected" : "gone",
-            requests,
-            receivedBytes,
-            sentBytes,
-          ]),
-      },
+      clients,
     ],
   };
 }

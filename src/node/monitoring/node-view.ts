@@ -10,6 +10,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { TEXT_MAX_LENGTH } from "#common/protocol/messages/common.ts";
 import { PROBLEMS_MAX } from "#common/protocol/messages/session.ts";
 import type { ClientInfo, ResponseOf } from "#common/protocol/messages.ts";
+import type { Load } from "#common/transport/rpc-server/load.ts";
 import type { Monitor } from "#node/cluster/member.ts";
 import type { ClusterView } from "#node/cluster/status/monitor.ts";
 import { DORMANT_AFTER_MS, type Sessions } from "#node/coherence/sessions/sessions.ts";
@@ -21,6 +22,7 @@ import type { Usage } from "#node/space/space-account.ts";
 import { READ_AT_ONCE_MAX } from "#node/space/tenant-usage.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
+import type { BusiestClients } from "./clients/busiest-clients.ts";
 import type { GrantCounts } from "./grant-counts.ts";
 import { nodeCounts } from "./health/node-counts.ts";
 import type { StoreProbe } from "./store-probe.ts";
@@ -37,6 +39,9 @@ export interface ViewedNode {
   readonly tenants: ReadonlyMap<string, Tenant>;
   readonly sessions: Pick<Sessions, "all" | "describe" | "recoveryProgress">;
   readonly grants: Pick<GrantCounts, "of" | "refresh">;
+  readonly busiestClients: BusiestClients;
+  /** The load of a namespace, by its original name. */
+  readonly loadOf: (tenant: string, ns: string) => Load | undefined;
   /** Its chunk servers in child processes. The next two are of its own process. */
   readonly servers: ViewedServers;
   readonly connections: () => number;
@@ -237,6 +242,6 @@ export function membershipOf({ monitor }: ViewedNode): Membership | null {
 }
 
 /** Mounts and staging daemons, busiest first. */
-export function lastingClients({ sessions }: ViewedNode): ClientInfo[] {
+function lastingClients({ sessions }: ViewedNode): ClientInfo[] {
   return sessions.describe(null).filter(({ kind }) => kind !== "command");
 }

@@ -25,7 +25,7 @@ export interface ListenerParts {
   readonly hasBacklog?: () => boolean;
 }
 
-export interface ClientHandler extends Required<Pick<FrameHandler, "handle" | "onResponded">> {
+export interface ClientHandler extends Required<Pick<FrameHandler, "handle" | "onResponded" | "payerFor">> {
   readonly hasGreeted: boolean;
   attach(frames: FrameSession): void;
   /** Closes the connection if its grant has ended. */
@@ -135,6 +135,7 @@ export class ClientListener<Handler extends ClientHandler> {
         isUnauthenticated: true,
         handle: (op, request, body, requestId) => handler.handle(op, request, body, requestId),
         onResponded: (op, ms, error, received, sent) => handler.onResponded(op, ms, error, received, sent),
+        payerFor: (queue) => handler.payerFor(queue),
         onClose: (reason) => {
           this.#clients.delete(frames);
           cancelHelloTimeout();

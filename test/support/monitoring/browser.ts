@@ -37,6 +37,12 @@ export class BrowserPage {
       "--disable-gpu",
       "--disable-dev-shm-usage",
       "--hide-scrollbars",
+      // A test talks only to its own servers.
+      "--disable-background-networking",
+      "--disable-component-update",
+      "--disable-sync",
+      "--disable-quic",
+      "--no-first-run",
       "--remote-debugging-port=0",
     ];
     const child = Bun.spawn(["chromium", ...flags, `--user-data-dir=${profile}`, "about:blank"], { stdio: ["ignore", "ignore", "ignore"] });

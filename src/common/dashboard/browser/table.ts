@@ -9,6 +9,7 @@ function text(value: string | number | null, unit: PageColumn["unit"]): string {
   if (value === null) return "–";
   if (typeof value === "string") return value;
   if (unit === "bytes") return bytes(value);
+  if (unit === "share") return `${(100 * value).toFixed(1)} %`;
   if (unit === "fill") return `${Math.floor(100 * value)} %${value >= 1 ? ", full" : value > NEARLY_FULL ? ", nearly full" : ""}`;
   return unit === "ago" ? `${duration(value)} ago` : count(value);
 }

@@ -13,6 +13,7 @@ import { address, countOrNone, namespace, sessionId, shortText } from "./common.
 
 /** HOST_NAME_MAX is 64 on Linux; DNS names have 253. */
 const HOST_MAX_LENGTH = 253;
+export const hostName = text(HOST_MAX_LENGTH);
 export const PROBLEMS_MAX = 64;
 /** The busiest tenants, and one entry for all others. */
 const TENANTS_MAX = 1_024;
@@ -61,12 +62,12 @@ const storeState = struct({
 /** The identity and the position of a node's data. */
 export type StoreState = TypeOf<typeof storeState>;
 
-const clientInfo = struct({
+export const clientInfo = struct({
   session: sessionId,
   tenant: shortText,
   kind: clientKind,
   /** As reported by the client, or empty. */
-  host: text(HOST_MAX_LENGTH),
+  host: hostName,
   /** The namespaces that it exposes. Empty means all, or not reported. */
   namespaces,
   /** HOST:PORT of its newest connection; empty if it has not connected since the node started. */
@@ -77,7 +78,7 @@ const clientInfo = struct({
   silentMs: count,
   connections: count,
   requests: count,
-  /** Encrypted chunk bytes. */
+  /** Encrypted file content. */
   receivedBytes: count,
   sentBytes: count,
 });
@@ -142,7 +143,7 @@ export const SESSION_OPS = {
   /** The namespace's current position. `recoveredSeq` equals `seq`. */
   namespaceState: operation(26, { ns: namespace }, { state: namespaceState }),
   /** Describes the client for clientList; it is not verified. `namespaces`: those that it exposes, or empty for all. */
-  introduce: operation(70, { kind: clientKind, host: text(HOST_MAX_LENGTH), namespaces }, {}),
+  introduce: operation(70, { kind: clientKind, host: hostName, namespaces }, {}),
   /** The tenant's busiest sessions, out of `total`. `all` selects every tenant, and requires the CA's holder. */
   clientList: operation(71, { all: flag }, { clients: list(clientInfo, CLIENTS_LISTED_MAX), total: count }),
   /** The node's health and the tenant's usage. `all` selects every tenant, and requires the CA's holder. No `problems` means healthy. */

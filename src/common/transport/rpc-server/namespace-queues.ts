@@ -3,6 +3,7 @@
  * connections use it, and may run while its used time is behind a common clock. When only queues that are ahead have work, the clock moves
  * one slice past the one that has used least. So no time is reserved for an idle namespace.
  */
+import { Load, type Payer } from "./load.ts";
 import {
   ALONE_AFTER_MS,
   DEBT_MAX_MS,
@@ -14,6 +15,9 @@ import {
   type WorkQueue,
   whenReady,
 } from "./time-slices.ts";
+
+/** A shard has done the deferred work of a commit within this time. */
+const DEFERRED_MS = 1_000;
 
 export class NamespaceQueues {
   /** For work of no known namespace, such as heartbeats. It gets a share while it waits, but no namespace is held back for it. */
@@ -44,7 +48,7 @@ export class NamespaceQueues {
 
   /** Returns the queue of a namespace that exists. A name from a client must go through `find`. */
   add(namespace: string): NamespaceQueue {
-    return this.#named.getOrInsertComputed(namespace, () => new NamespaceQueue(this));
+    return this.#named.getOrInsertComputed(namespace, () => new NamespaceQueue(this, namespace));
   }
 
   find(namespace: string): NamespaceQueue | undefined {
@@ -67,7 +71,7 @@ export class NamespaceQueues {
   }
 
   /** For NamespaceQueue. */
-  run<T>(queue: NamespaceQueue, work: () => T): T {
+  run<T>(queue: NamespaceQueue, work: () => T, payer: Payer | null): T {
     // Nested work is already being timed.
     if (this.#isRunning) return work();
     const beginMs = performance.now();
@@ -80,12 +84,12 @@ export class NamespaceQueues {
     } finally {
       this.#isRunning = false;
       this.#endedMs = performance.now();
+      queue.charge(this.#endedMs - beginMs, payer);
       this.#recordRun(queue, this.#endedMs - beginMs);
     }
   }
 
   #recordRun(queue: NamespaceQueue, ms: number): void {
-    this.charge(queue, ms);
     // No other namespace could be heard meanwhile, so that is not counted as its idle time.
     this.#otherMs += ms;
     this.#lastMs += ms;
@@ -157,11 +161,18 @@ export class NamespaceQueues {
 export class NamespaceQueue implements WorkQueue {
   /** For NamespaceQueues: its position on their clock. */
   usedMs = 0;
+  /** null: the queue belongs to no namespace. */
+  readonly namespace: string | null;
+  readonly load = new Load();
+  /** The payer of the work that runs apart from its request. */
+  #deferredPayer: Payer | null = null;
+  #committedAtMs = Number.NEGATIVE_INFINITY;
   readonly #queues: NamespaceQueues;
   /** Connections and shards with pending work, in order. */
   readonly #waiting = new Set<SlicedWork>();
 
-  constructor(queues: NamespaceQueues) {
+  constructor(queues: NamespaceQueues, namespace: string | null = null) {
+    this.namespace = namespace;
     this.#queues = queues;
   }
 
@@ -169,16 +180,24 @@ export class NamespaceQueue implements WorkQueue {
     return this.#queues.mayRun(this);
   }
 
-  run<T>(work: () => T): T {
-    return this.#queues.run(this, work);
+  run<T>(work: () => T, payer = this.#deferredPayer): T {
+    return this.#queues.run(this, work, payer);
+  }
+
+  /** A shard defers mostly the writing of deltas, so the last writer pays for deferred work. Without a recent one, the last reader does. */
+  noteRequest(payer: Payer, isCommit: boolean, nowMs: number): void {
+    if (isCommit) this.#committedAtMs = nowMs;
+    if (this.namespace !== null && (isCommit || nowMs - this.#committedAtMs > DEFERRED_MS)) this.#deferredPayer = payer;
   }
 
   get length(): number {
     return this.#waiting.size;
   }
 
-  /** Charges time that was spent outside run(), and that the tenant has already paid for. */
-  charge(ms: number): void {
+  /** Charges time that the tenant has already paid for. */
+  charge(ms: number, payer: Payer | null): void {
+    this.load.addTime(ms);
+    payer?.addTime(ms);
     this.#queues.charge(this, ms);
   }
 

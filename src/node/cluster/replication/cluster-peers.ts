@@ -4,7 +4,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { Connection, TlsIdentity } from "#common/transport/transport.ts";
 import type { ChunkHost, Peers } from "../member.ts";
 import type { ClusterKeys } from "./cluster-keys.ts";
-import { PeerConnection, type PeerServices } from "./peer-connection.ts";
+import { type ClientPeerServices, PeerConnection, type PeerServices } from "./peer-connection.ts";
 import { PeerLinks } from "./peer-links.ts";
 import type { ShardLogs } from "./shard-logs.ts";
 
@@ -22,6 +22,7 @@ export class ClusterPeers implements Peers {
   readonly #copyQueue = new KeyedSerial();
   #tls: TlsIdentity | null = null;
   #chunkHost: ChunkHost | null = null;
+  #clientHost: ClientPeerServices | null = null;
   readonly #holds = new Set<() => void>();
   #stopped = false;
 
@@ -44,6 +45,10 @@ export class ClusterPeers implements Peers {
     this.#chunkHost = host;
   }
 
+  serveClients(host: ClientPeerServices): void {
+    this.#clientHost = host;
+  }
+
   /** See ChunkHost.changed. */
   tenantChanged(tenant: string): void {
     this.#chunkHost?.changed(tenant);
@@ -62,6 +67,7 @@ export class ClusterPeers implements Peers {
       directory,
       copyQueue: this.#copyQueue,
       chunks: () => (this.#stopped ? null : this.#chunkHost),
+      clients: () => (this.#stopped ? null : this.#clientHost),
       keys: (tenant) => keys.keysHere(tenant),
       copy: async (tenant, namespace, path) => {
         // The owner would create it by opening it.

@@ -1,5 +1,6 @@
 /** A client's connection to a chunk server in a child process, which has no list of revocations: it asks the node at hello. */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { OperationTimes } from "#common/metrics/operation-times.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import type { ClientOpName, Reply } from "#common/transport/rpc-server/frame-server.ts";
@@ -10,12 +11,10 @@ import type { PeerRole } from "#node/access/authorization.ts";
 import { ChunkConnection, type ChunkServices } from "../chunk-server/chunk-connection.ts";
 import type { Calls } from "./channel.ts";
 import type { NodeCalls, ServerCalls } from "./messages.ts";
-import type { ServerTraffic, TrafficSource } from "./server-traffic.ts";
 
 export interface ChildServices extends ChunkServices {
   readonly node: Calls<NodeCalls, ServerCalls>;
-  readonly traffic: ServerTraffic;
-  readonly isInCluster: boolean;
+  readonly times: OperationTimes<ClientOpName>;
 }
 
 export class ChildConnection extends ChunkConnection {
@@ -25,7 +24,6 @@ export class ChildConnection extends ChunkConnection {
   readonly #connection: Connection;
   readonly #who: AuditedPeer;
   #isRevoked: Promise<boolean> | null = null;
-  #source: TrafficSource | null = null;
 
   constructor(services: ChildServices, connection: Connection, role: PeerRole | NodeError, who: AuditedPeer) {
     super(services, role, who);
@@ -37,9 +35,7 @@ export class ChildConnection extends ChunkConnection {
 
   override handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array): MaybePromise<Reply<O>> {
     if (op !== "hello") return super.handle(op, request, body);
-    const { node, audit, isInCluster } = this.#services;
-    const session = { id: (request as RequestOf<"hello">).sessionId.slice(), grantSerial: this.role?.grant?.serial ?? null };
-    this.#source ??= this.role && { tenant: this.role.tenant, session: isInCluster ? null : session };
+    const { node, audit } = this.#services;
     this.#isRevoked ??= node.call("watchPeer", this.#connection.peer);
     return this.#isRevoked.then((isRevoked) => {
       if (!isRevoked) return super.handle(op, request, body);
@@ -51,10 +47,7 @@ export class ChildConnection extends ChunkConnection {
 
   override onResponded(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {
     super.onResponded(op, ms, error, receivedBytes, sentBytes);
-    if (this.#source === null || !this.hasGreeted) return;
-    const { traffic } = this.#services;
-    traffic.times.of(op).ended(ms, error, receivedBytes + sentBytes);
-    if (error === null && receivedBytes + sentBytes > 0) traffic.count(this.#source, receivedBytes, sentBytes);
+    if (this.hasGreeted) this.#services.times.of(op).ended(ms, error, receivedBytes + sentBytes);
   }
 
   override onClose(): void {

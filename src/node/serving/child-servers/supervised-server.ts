@@ -11,6 +11,7 @@ import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import type { RevokedList } from "#common/pki/revoked.ts";
+import type { CarriedTraffic } from "#common/protocol/messages.ts";
 import type { Peer } from "#common/transport/transport.ts";
 import type { AuditLog } from "#node/access/audit-log.ts";
 import type { RevocationCheck } from "#node/access/revocation-check.ts";
@@ -19,7 +20,6 @@ import { addCounts, NO_SERVER_COUNTS } from "#node/monitoring/health/node-counts
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import { Calls, type Channel } from "./channel.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
-import type { Traffic } from "./server-traffic.ts";
 import type { ViewedServer } from "./server-view.ts";
 
 /** A server that has missed this many checks in a row is replaced. They are counted, not timed, so that a frozen node blames no server. */
@@ -54,7 +54,7 @@ export interface SupervisedParts {
   readonly catchUp: () => void;
   readonly audit: Pick<AuditLog, "write">;
   readonly logger: Logger;
-  readonly onTraffic: (traffic: Traffic) => void;
+  readonly onTraffic: (traffic: CarriedTraffic) => void;
   /** It has started listening, or has ended. */
   readonly onChange: () => void;
 }

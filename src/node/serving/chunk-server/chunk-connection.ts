@@ -2,6 +2,7 @@
  * One chunk-only connection (hello with the role "chunks"). It belongs to no session. The process that accepts it must call `closeIfEnded`
  * regularly, and close it when its certificate is revoked.
  */
+
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { DISCOVER_TTL_MS } from "#common/protocol/limits.ts";
@@ -9,10 +10,12 @@ import type { RequestOf } from "#common/protocol/messages.ts";
 import { isSnapshotRead, type SnapshotReadOp } from "#common/protocol/model/snapshots.ts";
 import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
 import type { ClientOpName, FrameHandler, FrameSession, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { Payer } from "#common/transport/rpc-server/load.ts";
 import type { AuditedPeer, AuditLog } from "#node/access/audit-log.ts";
 import { describeRequest, isAudited, isRefusal } from "#node/access/audited-requests.ts";
 import type { GrantValidity } from "#node/access/grant.ts";
 import { ScopeError } from "#node/access/grant-access.ts";
+import type { TrafficTally } from "#node/monitoring/clients/traffic-tally.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { DONE, then } from "#node/replies.ts";
 import type { AdmissionControl } from "../admission.ts";
@@ -26,6 +29,7 @@ import type { ChunkServer } from "./chunk-server.ts";
 export interface ChunkServices {
   readonly server: ChunkServer;
   readonly scheduler: FairScheduler;
+  readonly traffic: TrafficTally;
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
   readonly audit: Pick<AuditLog, "write">;
   /** null: the process has no fabric. */
@@ -45,8 +49,9 @@ export class ChunkConnection implements FrameHandler {
   readonly #fabric = new ConnectionFabric();
   #frames: FrameSession | null = null;
   #hasGreeted = false;
-  /** As the client names it. The owner charges that session for the uploads whose receipts it does not get. */
+  /** The session that the client has named. The owner charges that session for the uploads whose receipts it does not get. */
   #session = new Uint8Array(0);
+  #payer: Payer | null = null;
   #isClosed = false;
 
   /** `client`: an error if the certificate is refused. */
@@ -113,7 +118,7 @@ export class ChunkConnection implements FrameHandler {
   }
 
   async #hello(client: ChunkClient, { role, sessionId }: RequestOf<"hello">): Promise<Reply<"hello">> {
-    const { server, admission, scheduler } = this.#services;
+    const { server, admission, scheduler, traffic } = this.#services;
     if (role !== "chunks") throw new NodeError("bad_request", "this is the port of a chunk server; use the address of its node");
     const response = await server.hello(client);
     if (this.#isClosed) throw new NodeError("session_lost", "the connection is closed");
@@ -121,6 +126,7 @@ export class ChunkConnection implements FrameHandler {
     admission.greeted(client.tenant, this.#frames?.connection.remoteAddress ?? "");
     this.#hasGreeted = true;
     this.#session = sessionId.slice();
+    this.#payer = traffic.payerFor({ tenant: client.tenant, session: this.#session, grantSerial: client.grant?.serial ?? null });
     this.#frames?.greeted(requestQueues(scheduler.tenantQueue(client.tenant), this, client.grant?.scope));
     return { response };
   }
@@ -172,6 +178,10 @@ export class ChunkConnection implements FrameHandler {
   closeIfEnded(): void {
     const ending = this.#ending;
     if (ending !== null) this.#frames?.close(ending);
+  }
+
+  payerFor(): Payer | null {
+    return this.#payer;
   }
 
   onResponded(_op: ClientOpName, _ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {

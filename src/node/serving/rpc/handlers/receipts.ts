@@ -13,8 +13,8 @@ export async function takeReceipt(connection: ConnectionState, { id, receipt }: 
   const { access = null, session = null } = connection.greeted ?? {};
   const bound = access === null ? undefined : await access.space();
   const isStored = await connection.tenant.takeChunk(connection.sessionId, id, stored, bound);
-  // It also tells the next owner when the session last uploaded (coherence/sessions/sessions.ts).
-  if (isStored && session !== null) session.receivedBytes += stored.bytes;
+  // The count tells the next owner when the session last uploaded (coherence/sessions/sessions.ts).
+  if (isStored && session !== null) session.uploadedBytes += stored.bytes;
   if (isStored && stored.existed) recordDuplicate(connection);
   return isStored;
 }

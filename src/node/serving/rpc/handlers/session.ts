@@ -27,6 +27,7 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
       return DONE;
     },
     bye: async () => {
+      services.traffic.noteEnd(connection.session);
       await services.sessions.end(connection.session);
       return DONE;
     },

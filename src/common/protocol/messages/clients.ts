@@ -1,0 +1,59 @@
+/** The load that each client causes. ../model/client-loads.ts turns these totals into rates. */
+import { count, flag, inline, list, nullable, operation, struct, type TypeOf } from "../codec/fields.ts";
+import { MEMBERS_MAX } from "../limits.ts";
+import { address, inode, namespaceName, sessionId, shortText } from "./common.ts";
+import { clientInfo, hostName } from "./session.ts";
+
+/** A page of this many clients takes the node's thread for about a millisecond. */
+export const CLIENTS_PAGE_MAX = 128;
+/** A session's load is itemized for the namespaces that it has used last. A grant cannot name more. */
+export const ITEMIZED_NAMESPACES_MAX = 64;
+/** The awaited locks that are listed for one session. The ranks of a job tend to wait for the same few. */
+export const LISTED_WAITS_MAX = 16;
+/** A report of this many sessions takes the owner's thread for about a millisecond. */
+export const REPORTED_SESSIONS_MAX = 512;
+
+/** The bytes are file content, in chunks and in region records, as it is encrypted. */
+const traffic = { requests: count, receivedBytes: count, sentBytes: count };
+
+const holder = struct({ session: sessionId, host: hostName, label: shortText });
+/** The client for which another one waits. */
+export type Holder = TypeOf<typeof holder>;
+
+const clientLoad = struct({
+  info: inline(clientInfo),
+  /** The label of its grant, or empty. */
+  label: shortText,
+  /** The time that the owner's thread has spent on it. */
+  threadUs: count,
+  /** The time since it last read or changed anything. */
+  idleMs: count,
+  /** `namespace` is the current name. */
+  parts: list(struct({ namespace: shortText, ...traffic, threadUs: count }), ITEMIZED_NAMESPACES_MAX),
+  lockWaits: list(struct({ namespace: shortText, ino: inode, holder }), LISTED_WAITS_MAX),
+});
+/** A session with its totals since the node first saw it. */
+export type ClientLoad = TypeOf<typeof clientLoad>;
+
+const carried = struct({
+  tenant: namespaceName,
+  /** The session that the client has named in hello. It is charged only if it has the same tenant and grant. */
+  session: sessionId,
+  /** null: the tenant's own credentials. */
+  grantSerial: nullable(shortText),
+  ...traffic,
+});
+/** The requests that a process has served for a session which it does not have. */
+export type CarriedTraffic = TypeOf<typeof carried>;
+
+export const CLIENT_OPS = {
+  /** Makes all chunk servers report their traffic now. `nodes` are the other live nodes. A node that asks reaches only the asked node's servers. */
+  trafficGather: operation(73, {}, { nodes: list(address, MEMBERS_MAX) }),
+  /** From another node to the owner of the sessions. */
+  trafficReport: operation(74, { sessions: list(carried, REPORTED_SESSIONS_MAX) }, {}),
+  /**
+   * The tenant's mounts and staging daemons. `after` is 0 or the previous page's `next`, which is 0 on the last page. `all` selects every
+   * tenant, and requires the CA's holder. With it, a `node` that is not empty makes the node relay the request to that address.
+   */
+  clientPage: operation(75, { all: flag, node: address, after: count }, { clients: list(clientLoad, CLIENTS_PAGE_MAX), next: count }),
+};
