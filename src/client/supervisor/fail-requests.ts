@@ -4,17 +4,20 @@ import { failedResponse, resendNotification } from "#client/fuse/invalidate/noti
 import { RequestReader } from "#client/fuse/wire/requests.ts";
 import { read, setNonBlocking, write } from "#ffi/libc/libc.ts";
 import { fuse_in_header, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
+import type { IdSpan } from "./request-table.ts";
 
 /** Largest gap between consecutively read request ids: the kernel counts in twos, and queues at most a few thousand. */
 const UNNOTED_NUMBERS = 8_192;
 
 /**
  * Fails the requests that the process had read. The kernel refuses these replies for requests that already have one, or that are still unread.
- * @param last the last request that it has noted. It may have died between reading another and noting it
+ * @param recent the last requests that it has noted. It may have died between reading another and noting it
  */
-export function failReadRequests(device: number, unreplied: readonly number[], last: number): void {
+export function failReadRequests(device: number, unreplied: readonly number[], recent: readonly IdSpan[]): void {
   for (const unique of unreplied) write(device, failedResponse(unique));
-  for (let unique = Math.max(1, last - UNNOTED_NUMBERS); unique <= last + UNNOTED_NUMBERS; unique++) write(device, failedResponse(unique));
+  for (const [first, last] of recent)
+    for (let unique = Math.max(1, first - UNNOTED_NUMBERS); unique <= last + UNNOTED_NUMBERS; unique++)
+      write(device, failedResponse(unique));
 }
 
 /** Reads and fails the requests that wait in the kernel, until `deadlineMs` at most. Since Linux 6.9 also those that were read before. */

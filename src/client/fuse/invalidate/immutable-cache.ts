@@ -13,6 +13,8 @@ const BATCH_NOTIFICATIONS = 1_024;
 
 export class ImmutableCache {
   readonly inodes: KnownInodes;
+  /** Resolves when no other thread can still reply with data from before the wipe. */
+  beforeWipe = async (): Promise<void> => {};
   readonly #vfs: Vfs;
   #rootNames = new Set<Name>();
 
@@ -38,6 +40,7 @@ export class ImmutableCache {
 
   /** Resolves when the kernel has dropped all names, attributes and pages. */
   async wipe(kernel: Pick<KernelCache, "invalidateEntry">, invalidate: (ino: number) => Promise<void>): Promise<void> {
+    await this.beforeWipe();
     const { rootIno } = this.#vfs;
     const names = this.#rootNames;
     this.#rootNames = new Set();

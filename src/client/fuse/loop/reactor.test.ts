@@ -13,6 +13,7 @@ async function serveStream(onRequest: (count: number) => boolean): Promise<numbe
   let hasWaited = false;
   const source = {
     fd: device,
+    inputFd: device,
     inFlight: 0,
     ended: false,
     // The loop asks before each wait.

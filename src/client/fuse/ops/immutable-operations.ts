@@ -3,12 +3,10 @@
  * request and its release, and caches pages and listings across opens (fuse_file_open() in fs/fuse/file.c).
  */
 import { FsError } from "#client/fs/posix/errno.ts";
-import { NO_HANDLE, type Opened } from "#client/fs/posix/vfs.ts";
+import { IMMUTABLE_OPEN, NO_HANDLE } from "#client/fs/posix/vfs.ts";
 import { bytesOf } from "../wire/replies.ts";
 import { OPERATIONS, type Operation } from "./operations.ts";
 import { readImmutable } from "./read.ts";
-
-const OPENED: Opened = { handle: NO_HANDLE, keepCache: true, noFlush: true, directIo: false, backing: null };
 
 function declineIf(isUnneeded: boolean): void {
   if (isUnneeded) throw new FsError("ENOSYS");
@@ -22,7 +20,7 @@ const OVERRIDES: readonly Operation[] = [
   {
     name: "open",
     call: ({ maySkip }) => declineIf(maySkip("noOpen")),
-    reply: ({ replies }, req) => replies.opened(req, OPENED),
+    reply: ({ replies }, req) => replies.opened(req, IMMUTABLE_OPEN),
   },
   {
     name: "opendir",

@@ -36,6 +36,27 @@ export interface FoundEntry {
   readonly attributes: InodeAttributes;
 }
 
+/** A decrypted region record. The map has views of the plaintext. */
+export interface OpenedRegion {
+  readonly map: StoredMap;
+  readonly plaintext: Uint8Array;
+}
+
+/** @throws IntegrityError, also if the region's generation does not match the attributes */
+export function openRegion(
+  keys: NamespaceKeys,
+  ino: number,
+  attributes: InodeAttributes,
+  region: number,
+  record: StoredRecord,
+): OpenedRegion {
+  const plaintext = openRecord(keys, regionKey(ino, region), record.link, attributes.fileId, record.value);
+  const { map, generation } = decodeRegion(plaintext, keys.namespace);
+  if (!regionFits(attributes, region, generation))
+    throw new IntegrityError(`inode ${ino}: its extent map does not match the inode's generation`);
+  return { map, plaintext };
+}
+
 export class Canonical {
   readonly namespace: string;
   readonly #node: AnyCalls;
@@ -123,14 +144,10 @@ export class Canonical {
     return { name, attributes };
   }
 
-  /** The map has views of the plaintext. @throws IntegrityError, also if the region's generation does not match the attributes */
-  region(ino: number, attributes: InodeAttributes, region: number, record: StoredRecord): { map: StoredMap; plaintext: Uint8Array } {
+  /** Calls openRegion with this namespace's keys. */
+  region(ino: number, attributes: InodeAttributes, region: number, record: StoredRecord): OpenedRegion {
     countGarbage(record.value.length);
-    const plaintext = openRecord(this.#keys, regionKey(ino, region), record.link, attributes.fileId, record.value);
-    const { map, generation } = decodeRegion(plaintext, this.#keys.namespace);
-    if (!regionFits(attributes, region, generation))
-      throw new IntegrityError(`inode ${ino}: its extent map does not match the inode's generation`);
-    return { map, plaintext };
+    return openRegion(this.#keys, ino, attributes, region, record);
   }
 
   /** Decrypts an extended attribute. @throws IntegrityError */

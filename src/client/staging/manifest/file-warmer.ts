@@ -42,6 +42,14 @@ const SYSTEM: WarmerSettings = {
   },
 };
 
+/**
+ * Returns null in a reader thread. Its cold reads block no other request, it has no event loop for a pass, and closing its own descriptor
+ * of a manifest would drop the main thread's lock.
+ */
+export function warmerFor(path: string): FileWarmer | null {
+  return Bun.isMainThread ? new FileWarmer(path) : null;
+}
+
 export class FileWarmer {
   readonly #path: string;
   readonly #reader: DatabaseReader;

@@ -7,6 +7,7 @@ import { KIB } from "#common/protocol/limits.ts";
 /** 0.5 % of the lookups pass in vain for a dataset of 1,300 files, such as one class of ImageNet. */
 const FILTER_BYTES = 32 * KIB;
 const FILTER_BITS = FILTER_BYTES * 8;
+const NO_BITS = new Uint8Array(FILTER_BYTES);
 
 export class KeyFilter {
   readonly #bits = new Uint8Array(FILTER_BYTES);
@@ -14,6 +15,10 @@ export class KeyFilter {
   add(key: number): void {
     const bit = key % FILTER_BITS;
     this.#bits[bit >> 3] = (this.#bits[bit >> 3] as number) | (1 << (bit & 7));
+  }
+
+  get isEmpty(): boolean {
+    return Buffer.compare(this.#bits, NO_BITS) === 0;
   }
 
   mayHave(key: number): boolean {

@@ -13,7 +13,6 @@ import type { Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, S
 import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
-import type { PoolFiles } from "../data/pool-files.ts";
 import { ManifestError } from "../manifest/manifest.ts";
 import { type StagedInode, StagedView } from "./staged-view.ts";
 
@@ -24,7 +23,6 @@ const NO_BODY = new Uint8Array();
 type LocalHandlers = { [O in ClientRequestOp]?: (request: RequestOf<O>) => Promise<ResponseOf<O>> | null };
 
 export interface ViewHooks {
-  readonly files: PoolFiles;
   /** These inodes left the view, so their cached state must be invalidated. */
   onChange(namespace: string, inos: readonly number[]): void;
   /** A manifest is unreadable, and must be removed from its view. */
@@ -60,7 +58,6 @@ export class StagedCalls implements AnyCalls {
     let view = this.#views.get(ns);
     if (view === undefined) {
       view = new StagedView({
-        files: this.#hooks.files,
         onLeft: (inos) => this.#hooks.onChange(ns, inos),
         onFault: (error) => this.#hooks.onFault(error),
         versionOnNode: async (ino) => (await this.#ask("get", { ns, keys: [inodeKey(ino)] })).records[0]?.version,
