@@ -5,7 +5,9 @@ import type { ProfileOptions } from "./options.ts";
 export function registerProfile(program: Command): void {
   program
     .command("profile")
-    .description("Show a mount's busiest operations, processes and files. Profiling has no overhead while this command is not running.")
+    .description(
+      "Show a mount's busiest operations, processes and files, and the calls that wait. Profiling has no overhead while this command is not running.",
+    )
     .argument("<mountpoint>")
     .option("--interval <time>", "seconds to sample for each report, at most 8", "2")
     .option("--count <n>", "exit after this many reports (default: until Ctrl-C on a terminal, otherwise 1)")

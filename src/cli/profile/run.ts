@@ -1,9 +1,11 @@
 /** Implements `kiseki profile`. */
+
 import { PROFILE_MAX_MS, type Profile, type ProfileRow } from "#client/control/mount-view.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 import { parseCount, parseInterval } from "../shared/options/interval.ts";
+import { blockedLines } from "../shared/output/blocked-calls.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount, humanSeconds, humanShare } from "../shared/output/quantities.ts";
 import type { ProfileOptions } from "./options.ts";
@@ -26,8 +28,14 @@ export async function profile(mountpoint: string, options: ProfileOptions): Prom
     if (seen === null) return;
     // Cursor home and erase below (ECMA-48 CUP, ED).
     if (isLive) process.stdout.write("\x1b[H\x1b[J");
-    process.stdout.write(options.json === true ? `${JSON.stringify(seen)}\n` : `${tablesOf(seen, top).join("\n")}\n`);
+    process.stdout.write(options.json === true ? `${JSON.stringify(seen)}\n` : `${linesOf(seen, top).join("\n")}\n`);
   }
+}
+
+function linesOf(seen: Profile, top: number): string[] {
+  const blocked = blockedLines(seen);
+  if (blocked.length === 0) return tablesOf(seen, top);
+  return seen.operations.length === 0 ? blocked : [...blocked, "", ...tablesOf(seen, top)];
 }
 
 function tablesOf(seen: Profile, top: number): string[] {

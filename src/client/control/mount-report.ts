@@ -2,13 +2,15 @@
  * A mount's report on itself. It is also the value of an extended attribute, so it reaches a command that can see neither the mount's
  * process nor its control socket. The kernel checks no permission for a `system.` attribute, so reading it never waits for a storage node.
  */
+
 import { z } from "zod";
 import { runtimeEntrySchema } from "#common/process/lifecycle/runtime-file.ts";
+import { blockedCallsSchema } from "./blocked-calls.ts";
 
 /** Every file has it, and none lists it. */
 export const REPORT_XATTR = "system.kiseki.report";
 
-export const mountReportSchema = z.object({
+export const mountReportSchema = blockedCallsSchema.extend({
   problems: z.array(z.string()),
   warnings: z.array(z.string()),
   /** Why the mount's root fails although a node responds, or null. */

@@ -6,7 +6,9 @@
  *     GET /file?ino=N        FileInfo
  *     GET /quota             Quota
  */
+
 import { z } from "zod";
+import { blockedCallsSchema } from "./blocked-calls.ts";
 import { openEnum } from "./open-enum.ts";
 
 const count = z.number().nonnegative();
@@ -60,7 +62,7 @@ const profileRowSchema = z.object({ requests: count, seconds: count, maxSeconds:
 export type ProfileRow = z.infer<typeof profileRowSchema>;
 
 /** Rows are sorted by total time, descending. */
-export const profileSchema = z.object({
+export const profileSchema = blockedCallsSchema.extend({
   seconds: count,
   operations: z.array(profileRowSchema.extend({ operation: z.string() })),
   /** `command`: null if the process has exited or is not visible. */

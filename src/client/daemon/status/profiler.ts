@@ -63,7 +63,7 @@ function add<K, S extends Sum>(sums: Map<K, S>, key: K, request: WatchedRequest,
 }
 
 /** The process of a thread. FUSE requests carry thread ids. */
-function processOf(thread: number): number {
+export function processOf(thread: number): number {
   if (thread === 0) return 0;
   try {
     return Number(/^Tgid:\t(\d+)$/m.exec(readFileSync(`/proc/${thread}/status`, "latin1"))?.[1] ?? thread);
@@ -73,7 +73,7 @@ function processOf(thread: number): number {
 }
 
 /** The command name, without arguments. */
-function commandOf(pid: number): string | null {
+export function commandOf(pid: number): string | null {
   if (pid === 0) return "(kernel or other pid namespace)";
   try {
     return readFileSync(`/proc/${pid}/comm`, "utf8").trimEnd();

@@ -9,11 +9,12 @@ test("[SHARE-16] a long wait is logged with its cause, once for many calls", asy
   let isNodeHeard = true;
   const waits = new LongWaits({ warn: ({ ino, waitsFor }) => logged.push(`${ino} ${waitsFor}`) }, () => isNodeHeard);
   await waits.watch("an upload", 1, Promise.resolve());
-  for (const ino of [2, 3]) void waits.watch("a range", ino, new Promise(() => {}));
+  for (const ino of [2, 3]) void waits.watch("a lock", ino, new Promise(() => {}));
+  expect([1, 2].map((ino) => [...waits.kindsOf(ino)])).toEqual([[], ["lock"]]);
   jest.advanceTimersByTime(9_999);
   expect(logged).toEqual([]);
   jest.advanceTimersByTime(20_000);
   isNodeHeard = false;
   jest.advanceTimersByTime(10_000);
-  expect(logged).toEqual(["2 a range", "2 the storage node"]);
+  expect(logged).toEqual(["2 a lock", "2 the storage node"]);
 });

@@ -13,22 +13,24 @@ const DEPTH_MAX = 2_048;
 const STEP_ENTRIES = 512;
 const STAGED_ENTRIES_MAX = 2_000_000;
 
+export type MayList = (directory: Inode) => boolean;
+
 /**
  * Returns one path for each inode that has a cached one: "a/b/c" relative to the namespace's top directory, "" for that itself. Scans every
- * cached name, which can take a few milliseconds.
+ * cached name, which can take a few milliseconds. With `mayList`, a path leads only through directories that it accepts.
  */
-export async function pathsOf(namespace: NamespaceCache, numbers: ReadonlySet<number>): Promise<Map<number, string>> {
+export async function pathsOf(namespace: NamespaceCache, numbers: ReadonlySet<number>, mayList?: MayList): Promise<Map<number, string>> {
   const found = new Map<number, string>();
   if (numbers.has(namespace.topNumber)) found.set(namespace.topNumber, "");
   for (const directory of namespace.inodes) {
     for (const [name, { number }] of directory.cachedDirectory?.everKnown() ?? []) {
       if (!numbers.has(number) || found.has(number)) continue;
-      const above = directoryPath(namespace, directory);
+      const above = directoryPath(namespace, directory, mayList);
       if (above !== null) found.set(number, pathText(Buffer.from(above + name, "latin1")));
     }
   }
   const uncached = new Set([...numbers].filter((number) => !found.has(number) && namespace.bypassesCache(number)));
-  if (uncached.size > 0) await findStaged(namespace, uncached, found);
+  if (uncached.size > 0 && mayList === undefined) await findStaged(namespace, uncached, found);
   return found;
 }
 
@@ -52,11 +54,12 @@ async function findStaged(namespace: NamespaceCache, missing: Set<number>, found
 }
 
 /** "a/b/", or "" for the root; null if a component is not cached. */
-function directoryPath(namespace: NamespaceCache, directory: Inode): string | null {
+function directoryPath(namespace: NamespaceCache, directory: Inode, mayList?: MayList): string | null {
+  if (mayList?.(directory) === false) return null;
   const names: Name[] = [];
   for (let at = directory; at.number !== namespace.topNumber; ) {
     const parent = namespace.peek(at.stored.parent);
-    const name = parent === undefined ? null : nameIn(parent, at);
+    const name = parent === undefined || mayList?.(parent) === false ? null : nameIn(parent, at);
     if (parent === undefined || name === null || names.push(`${name}/`) > DEPTH_MAX) return null;
     at = parent;
   }

@@ -34,7 +34,7 @@ export class AccessChecks {
     const access = flags & OpenFlag.O_ACCMODE;
     const writes = access !== OpenFlag.O_RDONLY || (flags & OpenFlag.O_TRUNC) !== 0;
     const isProtected = (directory.mode & STICKY) !== 0 && file.uid !== this.#caller.uid && file.uid !== directory.uid;
-    if (!isProtected && this.#hasAccess(file, (access === OpenFlag.O_WRONLY ? 0 : READ) | (writes ? WRITE : 0))) return;
+    if (!isProtected && hasAccess(this.#caller, file, (access === OpenFlag.O_WRONLY ? 0 : READ) | (writes ? WRITE : 0))) return;
     throw this.#failure(this.#lookups?.found(directory, name), "EACCES");
   }
 
@@ -49,7 +49,7 @@ export class AccessChecks {
   requireMayReparent(directory: Attr, name: Name, moved: Attr): void {
     // Every such call would need a second attempt, which overlayfs does not make with the same name.
     if (this.#caller.uid === UNKNOWN_ID) return;
-    if (!this.#hasAccess(moved, WRITE)) this.#requireChecked(directory, name, moved, "EACCES");
+    if (!hasAccess(this.#caller, moved, WRITE)) this.#requireChecked(directory, name, moved, "EACCES");
   }
 
   #requireChecked(directory: Attr, name: Name, inode: Attr, refusal: "EPERM" | "EACCES"): void {
@@ -61,14 +61,18 @@ export class AccessChecks {
   #failure(checked: Attr | null | undefined, refusal: "EPERM" | "EACCES"): FsError {
     return new FsError(checked === undefined || this.#caller.pid === UNSEEN_PID ? "ESTALE" : refusal);
   }
+}
 
-  #hasAccess({ mode: fullMode, uid, gid, aclSummary = 0 }: Attr, bits: number): boolean {
-    const mode = narrowedMode(fullMode, aclSummary);
-    const caller = this.#caller;
-    const allows = (shift: number): boolean => ((mode >> shift) & bits) === bits;
-    if (caller.uid === 0) return true;
-    if (caller.uid === uid) return allows(6);
-    // The caller's supplementary groups are not always visible, so it may be a member.
-    return allows(3) && (allows(0) || caller.gid === gid || caller.isInGroup?.(gid) === true);
-  }
+/** Whether the caller certainly has these permission bits. */
+export function hasAccess(
+  caller: Pick<Caller, "uid" | "gid" | "isInGroup">,
+  { mode: fullMode, uid, gid, aclSummary = 0 }: Attr,
+  bits: number,
+): boolean {
+  const mode = narrowedMode(fullMode, aclSummary);
+  const allows = (shift: number): boolean => ((mode >> shift) & bits) === bits;
+  if (caller.uid === 0) return true;
+  if (caller.uid === uid) return allows(6);
+  // The caller's supplementary groups are not always visible, so it may be a member.
+  return allows(3) && (allows(0) || caller.gid === gid || caller.isInGroup?.(gid) === true);
 }

@@ -1,5 +1,8 @@
 /** Statistics and tracing of the kernel's requests. */
+
 import { OperationTimes } from "#common/metrics/operation-times.ts";
+import type { CallOrigin } from "./call-origin.ts";
+import type { WaitingCall } from "./waiting-calls.ts";
 
 /** A completed request. */
 export interface WatchedRequest {
@@ -14,7 +17,15 @@ export interface WatchedRequest {
   readonly bytes: number;
 }
 
+/** A request that has no reply yet. */
+export interface PendingCall extends WaitingCall {
+  /** null: unknown. */
+  readonly origin: CallOrigin | null;
+}
+
 export class RequestWatch {
+  /** The dispatcher's pending calls, by request id. */
+  pending: ReadonlyMap<number, PendingCall> = new Map();
   readonly times = new OperationTimes<string>();
   /** Called for each completed request. */
   readonly watchers = new Set<(request: WatchedRequest) => void>();

@@ -1,0 +1,31 @@
+/** The calls that have waited for over a second, as a part of a mount's report and of its profile. */
+import { z } from "zod";
+import { openEnum } from "./open-enum.ts";
+
+/** "mount": the mount itself, as with a slow cache disk. */
+export type Obstacle = "lock" | "recall" | "node" | "store" | "space" | "mount";
+
+const blockedCallSchema = z.object({
+  pid: z.number(),
+  /** null: the process is not visible. */
+  command: z.string().nullable(),
+  operation: z.string(),
+  ino: z.number(),
+  /** Below the mountpoint. null: it is not in memory, or the user may not list its directories. */
+  path: z.string().nullable(),
+  seconds: z.number(),
+  waitsFor: openEnum<Obstacle>(),
+  /** The client that has the lock, or does not acknowledge the recall. null: unknown, or hidden from this user or grant. */
+  holder: z.object({ session: z.string(), host: z.string(), label: z.string() }).nullable(),
+  /** The process that has taken the lock, if it did so through this mount. */
+  holderPid: z.number().nullable(),
+});
+export type BlockedCall = z.infer<typeof blockedCallSchema>;
+
+/** Mounts before 0.8.0 report neither field. */
+export const blockedCallsSchema = z.object({
+  /** The longest waits first. */
+  waitingCalls: z.array(blockedCallSchema).optional(),
+  omittedCalls: z.number().optional(),
+});
+export type BlockedCalls = z.infer<typeof blockedCallsSchema>;
