@@ -44,12 +44,11 @@ function tableOf(ranked: readonly RatedClient[], gaps: readonly string[]): PageT
     title: gaps.length === 0 ? title : `${title} (${gaps.join("; ")})`,
     empty: "Nothing is mounted.",
     columns: [
+      { name: "label", unit: "text" },
       { name: "host", unit: "text" },
-      { name: "address", unit: "text" },
       { name: "tenant", unit: "text" },
       { name: "kind", unit: "text" },
       { name: "state", unit: "text" },
-      { name: "label", unit: "text" },
       { name: "requests/s", unit: "count" },
       { name: "written/s", unit: "bytes" },
       { name: "read/s", unit: "bytes" },
@@ -58,12 +57,11 @@ function tableOf(ranked: readonly RatedClient[], gaps: readonly string[]): PageT
     rows: ranked
       .slice(0, CLIENTS_MAX)
       .map(({ client: { info, label }, rates }) => [
+        printable(label) || null,
         printable(info.host),
-        info.address,
         info.tenant,
         info.kind,
         info.connections > 0 ? "connected" : "gone",
-        printable(label) || null,
         rates?.requestsPerSecond ?? null,
         rates?.receivedBytesPerSecond ?? null,
         rates?.sentBytesPerSecond ?? null,

@@ -14,6 +14,8 @@ import type { TrafficReports } from "./traffic-reports.ts";
 
 /** A node that hangs must not hold up the listing. Its traffic counts when it arrives. */
 const GATHER_WAIT_MS = 1_500;
+/** Connecting to a node that hangs takes longer than the dashboard's browser waits. */
+const RELAY_WAIT_MS = 3_000;
 /** A page ends early once its clients have this many namespaces, which keeps its time near a millisecond. */
 const PAGE_NAMESPACES_MAX = 4 * CLIENTS_PAGE_MAX;
 
@@ -60,7 +62,8 @@ export class ClientListing implements ClientSource {
     if (node === "") return this.pageOf(null, after);
     if (!this.#otherNodes.includes(node)) throw new NodeError("not_found", "it is not a live node of this cluster");
     try {
-      return await this.#parts.member.peers.call(node, "clientPage", { all: true, node: "", after });
+      const relayed = this.#parts.member.peers.call(node, "clientPage", { all: true, node: "", after });
+      return await withTimeout(relayed, RELAY_WAIT_MS, () => Promise.reject(new Error("it does not respond")));
     } catch (error) {
       // The other node's own code, such as "shutting_down", would make the client leave this node.
       throw new NodeError("not_found", messageOf(error));
