@@ -1,8 +1,10 @@
 /** A request in flight, and the route to its operation. */
+
 import type { OperationRecord } from "#common/metrics/operation-times.ts";
 import type { Operation } from "../ops/operations.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import type { RequestCaller } from "../wire/requests.ts";
+import type { CallOrigin } from "./call-origin.ts";
 import type { RequestWatch } from "./request-watch.ts";
 import type { WaitingCall } from "./waiting-calls.ts";
 
@@ -21,6 +23,8 @@ export function routeOf({ name, call, reply, moved = () => 0 }: Operation, watch
 
 export interface FuseCall extends WaitingCall, RequestId {
   readonly operation: Route;
+  /** null until the call has to wait. */
+  origin: CallOrigin | null;
   /** null until the operation asks for it. */
   caller: RequestCaller | null;
 }
