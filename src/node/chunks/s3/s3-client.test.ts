@@ -32,11 +32,12 @@ test("a listing that a proxy compresses is read, and its escaped continuation to
   expect(await keysOf(s3.client)).toEqual(["007", "1e5"]);
 });
 
-test.each([page("k").slice(0, -20), "<html>sign in</html>", page("k", "<IsTruncated>true</IsTruncated>")])(
-  "an incomplete listing fails: %s",
+test.each([page("k").slice(0, -20), "", "<ListBucketResult>", "<html>sign in</html>", page("k", "<IsTruncated>true</IsTruncated>")])(
+  "an incomplete listing is requested again: %s",
   async (xml) => {
-    using s3 = store(() => new Response(xml));
-    expect(await keysOf(s3.client).catch(String)).toContain("cannot parse");
+    const responses = [xml, page("whole")];
+    using s3 = store(() => new Response(responses.shift()));
+    expect(await keysOf(s3.client)).toEqual(["whole"]);
   },
 );
 
@@ -95,4 +96,10 @@ test("a store that rejects conditional writes still gets its mark", async () => 
   });
   await new S3Place(s3.client, "").setMark("mark");
   expect(stored).toBe("mark");
+});
+
+test("a denied read is not a missing object, and the error names the permission to list", async () => {
+  using s3 = store(() => error(403, "AccessDenied"));
+  expect(await new S3Place(s3.client, "").mark().catch(String)).toContain("s3:ListBucket on the whole bucket");
+  expect(await s3.client.send({ method: "PUT", key: "k" }).catch(String)).toEndWith("lack permission (403 AccessDenied)");
 });

@@ -19,6 +19,8 @@ const contentIn = ({ bucket }: ScriptedS3) => bucket.objects.get(`t/ab/${NAME}`)
 const TRANSIENT: [string, BucketResponse][] = [
   ["a conflict", s3Error(409, "ConditionalRequestConflict")],
   ["OperationAborted", s3Error(409, "OperationAborted")],
+  ["throttling with status 400", s3Error(400, "ThrottlingException")],
+  ["the key service's throttling", s3Error(400, "KMS.ThrottlingException")],
   ["an empty 404", { status: 404 }],
   ["200 with an error", s3Error(200, "InternalError")],
   ["200 with a proxy's page", { status: 200, body: "<html>maintenance</html>" }],
@@ -87,4 +89,14 @@ test("a deletion whose connection breaks is reported, also if an idle connection
   await new S3Objects(client, "t/").delete(NAME, { begin: () => true, ended: (lateMs) => void ends.push(lateMs) });
   server.close();
   expect(ends).toEqual([ANY_TIME_MS, 0]);
+});
+
+test("a throttled write of a record keeps its condition", async () => {
+  using s3 = new ScriptedS3();
+  const objects = objectsAt(s3.endpoint);
+  await objects.replace(NAME, BODY);
+  void s3.delayNext(({ headers }) => headers.has("if-match"), s3Error(400, "Throttling"));
+  await objects.replace(NAME, Buffer.from("second"));
+  const writes = s3.requests.filter(({ body }) => body.toString() === "second");
+  expect(writes.map(({ headers }) => headers.has("if-match"))).toEqual([true, true]);
 });

@@ -2,10 +2,10 @@
  * Classifies an S3 store's error responses, by Amazon's list of error codes and what Ceph, MinIO and gateways add to it.
  *
  * - Retried: no response, 408, 409, 429, 499, and 5xx except 501 and 507; 200 with an error or a proxy's page; an upload's 200 without the
- *   store's usual ETag.
+ *   store's usual ETag; a listing's 200 with invalid XML; a throttling code with any status.
  * - 404 NoSuchKey: the object is missing. A 404 without an S3 error, as from a gateway, is retried for 12 s, unless the node has never
  *   reached the store.
- * - 401, 403, or 400 for an expired token: retried only with new credentials or a corrected clock.
+ * - 401, 403, or 400 for an expired token: retried only with new credentials or a corrected clock. A 403 never means "missing".
  * - 507, or a quota's error: ENOSPC. Any other error, such as NoSuchBucket, fails at once.
  */
 
@@ -31,16 +31,41 @@ const errorSchema = z.object({
 /** Amazon redirects to the right region; a request that is signed for the wrong one gets 400. */
 const WRONG_REGION_STATUSES = new Set([301, 307, 400]);
 
-/** For an error that has no status of its own, because it is inside a 200. Any other code counts as an internal error. */
-const STATUSES = new Map([
-  ["AccessDenied", 403],
-  ["SlowDown", 503],
+/** The codes that Amazon's SDKs take for throttling. Most of them come with status 400. */
+const THROTTLING_CODES = new Set([
+  "SlowDown",
+  "Throttling",
+  "ThrottlingException",
+  "ThrottledException",
+  "RequestThrottled",
+  "RequestThrottledException",
+  "EC2ThrottledException",
+  "TooManyRequestsException",
+  "RequestLimitExceeded",
+  "BandwidthLimitExceeded",
+  "LimitExceededException",
+  "ProvisionedThroughputExceededException",
+  "PriorRequestNotComplete",
+  "TransactionInProgressException",
 ]);
+const TIMEOUT_CODES = new Set(["RequestTimeout", "RequestTimeoutException"]);
+
+/** S3 passes on an error of its key service with the prefix "KMS.". */
+function isThrottling(code: string): boolean {
+  return THROTTLING_CODES.has(code.replace(/^KMS\./, ""));
+}
+
+/** Whether the store was too busy to judge the request, so that the status says nothing about the request or the store's features. */
+export function isOverloaded({ code }: Pick<S3Refusal, "code">): boolean {
+  return isThrottling(code) || TIMEOUT_CODES.has(code);
+}
+
 /** A larger body is no error document, and is not parsed as one. */
 const ERROR_MAX_BYTES = 16 * 1_024;
 
+/** An error inside a 200 has no status of its own. Any code but a denial counts as the store's own failure. */
 export function embeddedRefusal(code: string): S3Refusal {
-  return { status: STATUSES.get(code) ?? 500, code, region: null };
+  return { status: code === "AccessDenied" ? 403 : isThrottling(code) ? 503 : 500, code, region: null };
 }
 
 /** null for a success. A store that fails after its first response byte reports the error with status 200. */
@@ -80,8 +105,8 @@ const REFUSED_LATE_MS = 120_000;
 /** For how long after this response the store may still execute the request (../fence/deletion-fence.ts). */
 export function lateMsOf(refusal: S3Refusal): number {
   const { status, code } = refusal;
-  if (code === "SlowDown" || status === 429 || status === 409 || isLostRoute(refusal)) return REFUSED_LATE_MS;
-  return (status >= 500 && status !== NOT_IMPLEMENTED) || TIMEOUT_STATUSES.has(status) || code === "RequestTimeout" ? ANY_TIME_MS : 0;
+  if (isThrottling(code) || status === 429 || status === 409 || isLostRoute(refusal)) return REFUSED_LATE_MS;
+  return (status >= 500 && status !== NOT_IMPLEMENTED) || TIMEOUT_STATUSES.has(status) || TIMEOUT_CODES.has(code) ? ANY_TIME_MS : 0;
 }
 
 /** Amazon's and Ceph's code for a body that does not match its checksum header, and MinIO's. */
@@ -96,8 +121,6 @@ export function mayLackChecksum({ status, code }: S3Refusal): boolean {
 /** 409: the request has met another one for its object, which may yet fail. */
 const TRANSIENT_STATUSES = new Set([...TIMEOUT_STATUSES, 409, 429]);
 const TRANSIENT_CODES = new Set([
-  "RequestTimeout",
-  "SlowDown",
   // The body was corrupted or truncated in transit.
   ...CHECKSUM_MISMATCH_CODES,
   "IncompleteBody",
@@ -107,11 +130,11 @@ const TRANSIENT_CODES = new Set([
 ]);
 export function isTransient({ status, code }: S3Refusal): boolean {
   if (isFull({ status, code }) || status === NOT_IMPLEMENTED) return false;
-  return status >= 500 || TRANSIENT_STATUSES.has(status) || TRANSIENT_CODES.has(code);
+  return status >= 500 || TRANSIENT_STATUSES.has(status) || TRANSIENT_CODES.has(code) || isOverloaded({ code });
 }
 
 export function isSlowDown({ status, code }: S3Refusal): boolean {
-  return status === 503 || status === 429 || code === "SlowDown";
+  return status === 503 || status === 429 || isThrottling(code);
 }
 
 const FULL_CODES = new Set(["QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded", "InsufficientCapacity"]);
@@ -130,7 +153,9 @@ const REMEDIES = new Map([
   ["ExpiredToken", "the credentials have expired"],
   ["InvalidObjectState", "the object is archived; restore it, and remove the bucket's lifecycle rule"],
 ]);
-/** Amazon sends these with 400. */
+const READ_DENIED =
+  "the credentials lack permission; allow s3:GetObject, and s3:ListBucket on the whole bucket, without which a store may deny the read of a missing object";
+/** Amazon sends these codes of a bad session token with 400. */
 const TOKEN_CODES = new Set(["ExpiredToken", "InvalidToken", "TokenRefreshRequired"]);
 
 /** Authentication failed, so other credentials may help. */
@@ -141,19 +166,21 @@ export function isAuthFailure({ status, code }: S3Refusal): boolean {
 export class S3RefusedError extends NodeError {
   readonly refusal: S3Refusal;
 
-  constructor(store: string, refusal: S3Refusal) {
+  /** `isRead`: the request was the GET of an object. */
+  constructor(store: string, refusal: S3Refusal, isRead: boolean) {
     super(
       isFull(refusal) ? "no_space" : "io",
-      `the object store ${store} ${isFull(refusal) ? "is full" : `refused: ${describe(refusal)}`}`,
+      `the object store ${store} ${isFull(refusal) ? "is full" : `refused: ${describe(refusal, isRead)}`}`,
     );
     this.refusal = refusal;
   }
 }
 
-function describe(refusal: S3Refusal): string {
+function describe(refusal: S3Refusal, isRead: boolean): string {
   const { status, code } = refusal;
   if (isLostRoute(refusal)) return "404 without an S3 error; check the endpoint, and any gateway in front of the store";
   const reported = `${status}${code === "" ? "" : ` ${code}`}`;
-  const remedy = REMEDIES.get(code);
+  const isDenied = status === 403 && (code === "AccessDenied" || code === "");
+  const remedy = isRead && isDenied ? READ_DENIED : REMEDIES.get(code);
   return remedy === undefined ? reported : `${remedy} (${reported})`;
 }
