@@ -2,7 +2,7 @@
 
 import { isLater } from "../posix/clock.ts";
 import { InodeFlag } from "../posix/vfs.ts";
-import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
+import { type InodeAttributes, isOnlyRelocated, relocatedGeneration, withGenerations } from "../records/inode-record.ts";
 import { aclSummaryOf, isDevice } from "../records/spare-fields.ts";
 import { type InodeIntent, isOtherContent } from "./intent.ts";
 import type { StoredInode } from "./node-view.ts";
@@ -36,11 +36,13 @@ function differ(a: InodeAttributes, b: InodeAttributes, fields: readonly Field[]
   return fields.some((field) => a[field] !== b[field]);
 }
 
-/** Key rotation gives a file new chunks and a new generation, but leaves its bytes and times alone. */
+/** Compaction and key rotation give a file new chunks and a new generation, but leave its bytes and times alone. */
 export function wasWrittenByOthers(inode: InodeIntent, stored: StoredInode): boolean {
   const base = baseOf(inode, stored);
   if (base === null) return true;
-  return isOtherContent(base, stored.attributes) && differ(base, stored.attributes, ["size", ...MTIME, ...CTIME]);
+  // A rename or chmod changes the ctime too, so it decides only if the generation does not.
+  const times = base.generation > 0 && isOnlyRelocated(base.generation, stored.attributes.generation) ? MTIME : [...MTIME, ...CTIME];
+  return isOtherContent(base, stored.attributes) && differ(base, stored.attributes, ["size", ...times]);
 }
 
 /** Whether another mount has made the inode immutable or append-only, or has made it set-id without having seen the batch's content. */
@@ -53,7 +55,10 @@ export function wasProtected(inode: InodeIntent, stored: StoredInode): boolean {
 
 /** Whether the node has the content that only this batch can have written. */
 export function hasOurContent(inode: InodeIntent, { attributes }: StoredInode): boolean {
-  return inode.changesContent && inode.attributes !== null && !differ(inode.attributes, attributes, ["generation", ...CTIME]);
+  const ours = inode.attributes;
+  return (
+    inode.changesContent && ours !== null && isOnlyRelocated(ours.generation, attributes.generation) && !differ(ours, attributes, CTIME)
+  );
 }
 
 /** Leaves the link count and the names as they are on the node. `takesContent`: the batch's region records are applied. */
@@ -100,6 +105,9 @@ function mergeGenerations(
     const own = ours.regionGenerations[region] ?? 0;
     if (own !== (base.regionGenerations[region] ?? 0)) regionGenerations = withGenerations(regionGenerations, [region], own);
   }
-  const isRotated = theirs.generation !== base.generation;
-  return { generation: isRotated ? nextGeneration(Math.max(ours.generation, theirs.generation)) : ours.generation, regionGenerations };
+  if (theirs.generation === base.generation) return { generation: ours.generation, regionGenerations };
+  // The next batch is built on `ours`, and must see that only a relocation has happened since.
+  let generation = relocatedGeneration(ours.generation);
+  while (generation <= theirs.generation) generation = relocatedGeneration(generation);
+  return { generation, regionGenerations };
 }

@@ -18,6 +18,7 @@ import { type InodeIntent, type Intent, isDirectory } from "./intent.ts";
 import { mergeAppend } from "./merge-append.ts";
 import { hasOurContent, mergeAttributes, wasWrittenByOthers } from "./merge-attributes.ts";
 import { NameMerge, type Slot } from "./merge-names.ts";
+import { mergeRelocated } from "./merge-relocated.ts";
 import type { NodeView, StoredInode } from "./node-view.ts";
 import { hashOf, type RecoveredTree } from "./recovered-tree.ts";
 
@@ -149,10 +150,16 @@ export class RebasePlan {
     if (attributes.nlink > 0 && (inode.isDeleted || inode.attributes?.nlink === 0)) this.kept.push(number);
     if (losesLastName && inode.orphanPut !== null) this.#change.puts.push(inode.orphanPut);
     if (takesXattrs) this.#addRecords(inode.xattrs);
-    if (takesContent) this.#addRecords(inode.regions);
+    if (takesContent) this.#addRecords(await this.#regionsOf(inode, stored));
     const dropsContent = inode.changesContent && !takesContent && !(await this.#append(inode, stored, attributes));
     this.#change.puts.push(inodePut(number, attributes));
     if (dropsContent || hasConflict || (isCancelled && inode.changesNames)) await this.#conflict(inode, dropsContent);
+  }
+
+  /** The batch's region records, for a file that no other mount has written. */
+  async #regionsOf({ regions, origin }: InodeIntent, stored: StoredInode): Promise<FullChange> {
+    if (origin?.attributes.generation === stored.attributes.generation) return regions;
+    return { ...regions, puts: await Array.fromAsync(regions.puts, (put) => mergeRelocated(put, stored, this.#tools.view)) };
   }
 
   async #append(inode: InodeIntent, stored: StoredInode, attributes: InodeAttributes): Promise<boolean> {

@@ -201,7 +201,7 @@ function decodeCheck(encoded: unknown): Check {
 export function encodeChange(change: Change, real: (version: number) => number): unknown[] {
   return [
     change.checks.map((check) => encodeCheck(check, real)),
-    (change.puts ?? []).map(({ key, fileId, link, chunks, plaintext }) => [key, fileId, link, chunks, plaintext]),
+    (change.puts ?? []).map(({ key, fileId, link, chunks, plaintext, written }) => [key, fileId, link, chunks, plaintext, written ?? null]),
     change.deletes ?? [],
     change.deletePrefixes ?? [],
     (change.bumps ?? []).map(({ ino, links, entries, mtimeSec, mtimeNsec }) => [ino, links, entries, mtimeSec, mtimeNsec]),
@@ -215,7 +215,7 @@ export function encodeChange(change: Change, real: (version: number) => number):
 export function decodeChange(encoded: unknown): Change {
   const [checks, puts, deletes, deletePrefixes, bumps, leases, effect, request, isAppend] = encoded as [
     unknown[],
-    [Uint8Array, string, number, Uint8Array[], Uint8Array][],
+    [Uint8Array, string, number, Uint8Array[], Uint8Array, PlainPut["written"] | null][],
     Uint8Array[],
     Uint8Array[],
     [number, number, number, number, number][],
@@ -227,7 +227,16 @@ export function decodeChange(encoded: unknown): Change {
   const buffered = decodeEffect(effect);
   return {
     checks: checks.map(decodeCheck),
-    puts: puts.map(([key, fileId, link, chunks, plaintext]): PlainPut => ({ key, fileId, link, chunks, plaintext })),
+    puts: puts.map(
+      ([key, fileId, link, chunks, plaintext, written]): PlainPut => ({
+        key,
+        fileId,
+        link,
+        chunks,
+        plaintext,
+        written: written ?? undefined,
+      }),
+    ),
     deletes,
     deletePrefixes,
     bumps: bumps.map(([ino, links, entries, mtimeSec, mtimeNsec]): Bump => ({ ino, links, entries, mtimeSec, mtimeNsec })),
