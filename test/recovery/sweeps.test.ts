@@ -1,11 +1,12 @@
 /** Missing metadata stops sweeps and backups. Deleting most of the data on purpose does not. */
 import { afterAll, expect, test } from "bun:test";
-import { readdirSync, rmSync } from "node:fs";
+import { readdirSync, rmSync, truncateSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
+import { shardFile } from "../support/node/corrupt-shard.ts";
 import { inMount, refused, writeFiles } from "./site.ts";
 
 afterAll(cleanUp);
@@ -87,4 +88,39 @@ test("[BACKUP-8] a backup that lacks a tenant fails and prunes nothing; one with
   expect(points()).toEqual(both);
   expect(await backUp("--force")).toMatchObject({ status: 0 });
   expect(points()).toHaveLength(1);
+});
+
+test.each([
+  ["emptied", truncateSync],
+  ["deleted", rmSync],
+])("[SPACE-14] a namespace whose database was %s keeps its chunks, until it is deleted", async (_, lose) => {
+  await using node = await TestNode.start({ args: ["--gc-grace", "1s"] });
+  const credentials = await node.credentials("t");
+  const connection = ["--data-addr", node.addr, "--credentials", credentials];
+  await runOk(KISEKI, ["namespace", "create", "lost", ...connection]);
+  await inMount(node.addr, credentials, writeFiles("g", 3), "lost");
+  await node.stop();
+  lose(shardFile(node, "lost"));
+  await runOk("touch", ["-d", "2 hours ago", ...chunkFiles(node)]);
+  expect(await run(KISEKI, ["gc", "--data-dir", node.dataDir])).toMatchObject(refused("is empty or missing"));
+  await node.restart();
+  expect(await run(KISEKI, ["gc", ...connection])).toMatchObject({ status: 1 });
+  expect(await run(KISEKI, ["status", ...connection])).toMatchObject({ status: 1, stdout: expect.stringContaining("metadata is corrupt") });
+  expect(chunkFiles(node)).toHaveLength(3);
+  await runOk(KISEKI, ["namespace", "delete", "lost", "--force", "--keep", "0", ...connection]);
+  await runOk(KISEKI, ["gc", ...connection]);
+  await until(() => chunkFiles(node).length === 0, "the deleted namespace's chunks to go");
+});
+
+test("[SPACE-14] pruning deletes no chunk of a backup whose list of chunks is cut short", async () => {
+  await using node = await TestNode.start();
+  const [credentials, to] = [await node.credentials("t"), tempDirectory("backups-")];
+  const backUp = () => runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", to, "--keep", "2"]);
+  await inMount(node.addr, credentials, writeFiles("f", 3));
+  await backUp();
+  await backUp();
+  truncateSync(join(to, "points", readdirSync(join(to, "points")).sort()[1], "tenants/t/chunks.ids"), 32);
+  await inMount(node.addr, credentials, "rm f*");
+  await backUp();
+  expect([...new Bun.Glob("chunks/t/*/*").scanSync(to)]).toHaveLength(3);
 });

@@ -2,7 +2,7 @@
 
 import { Database } from "bun:sqlite";
 import { afterEach, expect, test } from "bun:test";
-import { existsSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import {
@@ -332,4 +332,28 @@ test("[CRED-7] the key epoch of a tenant's first grant does not count as a rotat
   await issueGrantFile(node, await node.credentials("t"), "--read-only");
   const result = JSON.parse(await runOk(KISEKI, await rotateArgs(node, "--rewrite", "--json")));
   expect(result).toMatchObject({ isNewKey: true, epoch: 10_002, records: 1 });
+});
+
+test("[BACKUP-16] a backup after a rewrite has no record under the earlier key, and the rewrite counts deleted namespaces", async () => {
+  const node = await startNode();
+  const connection = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
+  const source = tempDirectory("source-");
+  const sync = (ns: string) => runOk(KISEKI, ["sync", `${source}/`, `kiseki://${ns}/`, "--delete", ...connection]);
+  const backUp = async (to = tempDirectory("backups-")): Promise<string> => {
+    await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", to]);
+    await runOk(KISEKI, ["restore", "--from", to, "--check"]);
+    return join(to, ...new Bun.Glob("points/*/tenants/t/namespaces/default/shard.db").scanSync(to));
+  };
+  for (let i = 0; i < 60; i++) writeFileSync(join(source, `${i}`), "x".repeat(100 * i));
+  await runOk(KISEKI, ["namespace", "create", "gone", ...connection]);
+  for (const ns of ["default", "gone"]) await sync(ns);
+  await runOk(KISEKI, ["namespace", "delete", "gone", "--force", ...connection]);
+  using before = new Database(await backUp());
+  await runOk("sh", ["-c", "rm [135]?"], { cwd: source });
+  await sync("default");
+  expect(await runOk(KISEKI, await rotateArgs(node, "--rewrite"))).toContain("only name hashes and 1 deleted namespace still use");
+  const after = readFileSync(await backUp());
+  const tags = before.query("SELECT substr(value, -16) FROM records").values().flat();
+  expect(tags.length).toBeGreaterThan(120);
+  expect(tags.filter((tag) => after.includes(tag))).toEqual([]);
 });

@@ -49,7 +49,7 @@ export async function rewrite(
 
 function tell(
   tenant: string,
-  { epoch, records, chunks, bytes, skipped, overQuota, snapshots, isComplete }: RewriteResult,
+  { epoch, records, chunks, bytes, skipped, overQuota, snapshots, deletedNamespaces, isComplete }: RewriteResult,
   isNewKey: boolean,
   isStopped: boolean,
 ): void {
@@ -58,8 +58,13 @@ function tell(
     ...(overQuota.length > 0 ? [counted(overQuota.length, "namespace")] : []),
     ...(skipped.length > 0 ? [counted(skipped.length, "inode")] : []),
   ];
+  const kept = [
+    "name hashes",
+    ...(snapshots.length > 0 ? [counted(snapshots.length, "snapshot")] : []),
+    ...(deletedNamespaces.length > 0 ? [counted(deletedNamespaces.length, "deleted namespace")] : []),
+  ];
   const left = isComplete
-    ? `only name hashes${snapshots.length === 0 ? "" : ` and ${counted(snapshots.length, "snapshot")}`} still use earlier keys`
+    ? `only ${kept.join(" and ")} still use earlier keys`
     : isStopped
       ? "interrupted; run the same command again to resume"
       : omitted.length === 0

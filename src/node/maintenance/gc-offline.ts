@@ -81,6 +81,7 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
         requireComplete,
         grants: null,
         permit: ALWAYS,
+        term: () => new DirectoryTimeline(directory).term(),
         intervalMs: 0,
         logger: SILENT,
       };

@@ -30,8 +30,9 @@ export class Protection {
     const { safeguards, collector, directory, backupIntervalMs: intervalMs = METADATA_BACKUP_INTERVAL_DEFAULT_MS } = options;
     this.#options = options;
     const requireComplete = (tenant: Tenant): Promise<void> => collector.requireComplete(tenant);
+    const term = (): Promise<number | null> => safeguards.term();
     const objects = safeguards.records && new MetadataObjects(safeguards.records, readCluster(directory.pki).ca.key);
-    this.#backups = objects && new MetadataBackups({ ...options, objects, permit: safeguards, requireComplete, intervalMs });
+    this.#backups = objects && new MetadataBackups({ ...options, objects, permit: safeguards, term, requireComplete, intervalMs });
     if (this.#backups !== null && intervalMs > 0) collector.respectBackups(new EarlyBackups(this.#backups));
   }
 

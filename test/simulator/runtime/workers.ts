@@ -3,7 +3,12 @@ import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { workerUrl } from "#common/worker-url.ts";
 
-const WORKERS = ["client/transfer/chunk-worker.ts", "client/cache/disk/disk-worker.ts", "node/metadata/checkpoint/checkpoint-worker.ts"];
+const WORKERS = [
+  "client/transfer/chunk-worker.ts",
+  "client/cache/disk/disk-worker.ts",
+  "node/metadata/checkpoint/checkpoint-worker.ts",
+  "node/metadata/shrink/vacuum-worker.ts",
+];
 
 interface WorkerScope {
   onmessage: ((event: { data: unknown }) => void) | null;

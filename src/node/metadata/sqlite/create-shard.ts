@@ -2,7 +2,7 @@
  * Creates an empty shard asynchronously: its directory, database, WAL and journal files. If SQLite and the journal created these at open,
  * their syncs would block the event loop several times.
  */
-import { existsSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { mkdir, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
 import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
@@ -21,9 +21,18 @@ export async function makeDirectory(path: string): Promise<void> {
   await syncPathInBackground(dirname(path));
 }
 
+function logsOf(file: string): string[] {
+  return [`${file}-wal`, ...journalPaths(`${file}-journal`)];
+}
+
+/** Whether the database exists, or has been in use and is lost. An interrupted makeShard leaves only empty logs. */
+export function wasCreated(file: string): boolean {
+  return existsSync(file) || logsOf(file).some((path) => existsSync(path) && statSync(path).size > 0);
+}
+
 /** Creates the database `file` with the journal mark `mark`, durably. @throws system errors */
 export async function makeShard(file: string, mark: Uint8Array): Promise<void> {
   await makeDirectory(dirname(file));
-  for (const path of [`${file}-wal`, ...journalPaths(`${file}-journal`)]) await writeFile(path, "", { mode: 0o600 });
+  for (const path of logsOf(file)) await writeFile(path, "", { mode: 0o600 });
   await replaceFile(file, emptyShardFile({ [MARK_NAME]: markNumber(mark) }));
 }

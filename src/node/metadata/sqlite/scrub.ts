@@ -5,6 +5,7 @@ import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { RowPosition, ScrubStep } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { decodeChunkList } from "../tables/chunk-list.ts";
+import { prepareOrder, requireAscending, requireOrderAround } from "../tables/chunk-order.ts";
 import { connectToShard, type RecordRow, recordCrc } from "../tables/database.ts";
 import { toNodeError } from "../tables/errors.ts";
 
@@ -89,13 +90,20 @@ function checkRows(db: Database, table: keyof typeof INDEX_ENTRY, after: Key): T
   return { corrupt, bytes, last: null };
 }
 
-/** These rows have no checksum, but SQLite notices a malformed page. */
+/** These rows have no checksum, but SQLite notices a malformed page, and a corrupt chunk id may be out of order. */
 function readPages(db: Database, table: keyof typeof PLAIN_KEY, after: Key): TableStep {
   const key = PLAIN_KEY[table];
-  using rows = db.prepare<{ key: Key }, [Key, number]>(
-    `SELECT ${key} AS key FROM ${table} WHERE ${key} > ? ORDER BY ${key} LIMIT 1 OFFSET ?`,
-  );
-  const last = rows.get(after, STEP_PLAIN_ROWS)?.key ?? null;
+  using page = db.prepare<{ id: Key }, [Key, number]>(`SELECT ${key} AS id FROM ${table} WHERE ${key} > ? ORDER BY ${key} LIMIT ?`);
+  // The extra row vouches for the id behind which the next step begins.
+  const rows = page.all(after, STEP_PLAIN_ROWS + 1);
+  if (table === "chunk_refs") {
+    requireAscending(rows);
+    const order = prepareOrder(db);
+    using _below = order.below;
+    using _above = order.above;
+    if (after instanceof Uint8Array) requireOrderAround(order, after);
+  }
+  const last = rows[STEP_PLAIN_ROWS - 1]?.id ?? null;
   return { corrupt: [], bytes: last === null ? 0 : STEP_PLAIN_ROWS * PLAIN_ROW_BYTES, last };
 }
 

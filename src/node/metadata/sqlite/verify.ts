@@ -41,6 +41,8 @@ async function* verifyReferences(db: Database, onChunk: (id: Uint8Array) => void
   using counted = db.prepare<{ id: Uint8Array; refs: number }, []>("SELECT id, refs FROM chunk_refs");
   for (const { id, refs } of counted.iterate()) {
     const expected = declared.delete(id);
+    // A corrupt rowid or chunk list hides references from the scan of the records, and a copy of the namespace needs those chunks too.
+    if (refs > 0 && expected === 0) onChunk(id);
     if (refs !== expected) yield `chunk ${id.toHex()}: counted ${refs} references, records declare ${expected}`;
   }
   for (const id of declared) yield `chunk ${id.toHex()}: counted 0 references, records declare ${declared.delete(id)}`;

@@ -41,7 +41,18 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
     { info: nothing, warn: nothing, error: nothing },
   ];
   const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: Promise.resolve() };
-  const options = { objects, grants, directory, tenants, database, permit, requireComplete: nothing, intervalMs: 20, logger };
+  const options = {
+    objects,
+    grants,
+    directory,
+    tenants,
+    database,
+    permit,
+    term: async () => 0,
+    requireComplete: nothing,
+    intervalMs: 20,
+    logger,
+  };
   const backups = new MetadataBackups(options);
   cleanUps.push(
     () => backups.stop(),
@@ -145,4 +156,22 @@ test("a new KEK is backed up ahead of the interval", async () => {
   await backups.backUpNow(tenant);
   database.addKey("t", 2, new Uint8Array(96));
   await until(async () => (await objects.tenant("t"))?.keys.length === 2, "the backup of the new key");
+});
+
+test("[BACKUP-16] after a key rotation, the copy of a database has no deleted record", async () => {
+  const { tenant, backups, objects, database } = await setUp(async () => undefined);
+  const { shard } = tenant.namespace("default");
+  const session = new Uint8Array(16);
+  const puts = ["kept", "deleted"].map((text, i) => ({
+    key: regionKey(5 + i, 0),
+    link: 0,
+    chunks: [],
+    value: Buffer.from(text.repeat(50)),
+  }));
+  await shard.commit({ session, delta: makeDelta(1, { puts }) });
+  database.addKey("t", 2, new Uint8Array(60).fill(8));
+  await shard.commit({ session, delta: makeDelta(2, { deletes: [puts[1].key] }) });
+  await backups.backUpNow(tenant);
+  const copy = Buffer.concat(await Array.fromAsync(objects.readCopy((await objects.tenant("t")).namespaces[0])));
+  expect(puts.map(({ value }) => copy.includes(value))).toEqual([true, false]);
 });

@@ -99,7 +99,13 @@ export async function readIds(store: BackupStore, name: string, tenant: string, 
   }
 }
 
-/** In hexadecimal. */
+/** Whether a backup's list of a tenant's chunks can be read, and matches its checksum in the manifest. */
+export async function hasIntactIds(store: BackupStore, name: string, { files }: Point, tenant: string): Promise<boolean> {
+  const found = await Promise.try(() => sha256(store.read(pointPath(name, idsPath(tenant))))).catch(() => null);
+  return found === files.find(({ path }) => path === idsPath(tenant))?.sha256;
+}
+
+/** The content's SHA-256, in hexadecimal. */
 export async function sha256(content: AsyncIterable<Uint8Array>): Promise<string> {
   const hash = new Bun.CryptoHasher("sha256");
   for await (const part of content) hash.update(part);

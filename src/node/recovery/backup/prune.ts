@@ -5,7 +5,7 @@ import { BATCH_CHUNKS_MAX } from "#node/chunks/chunk-store.ts";
 import { PART_NAME_PATTERN } from "#node/chunks/nesting/rules.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import { removeUnlessHeld } from "./held-point.ts";
-import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
+import { chunksDirectory, hasIntactIds, type Point, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 /** `own`, the new backup, stays even if a wrong clock makes it look old. @returns the number of remaining backups */
@@ -27,13 +27,13 @@ export async function prune(store: BackupStore, keep: number, own: string): Prom
   return points.size;
 }
 
-async function sweep(store: BackupStore, points: ReadonlyMap<string, { readonly tenants: readonly string[] }>): Promise<void> {
+async function sweep(store: BackupStore, points: ReadonlyMap<string, Point>): Promise<void> {
   for (const tenant of await store.directories("chunks")) {
     using needed = new ChunkIdSet();
-    for (const [name, { tenants }] of points) {
-      if (!tenants.includes(tenant)) continue;
-      // Without the list, no chunk is known to be unneeded.
-      if (!(await readIds(store, name, tenant, needed))) return;
+    for (const [name, point] of points) {
+      if (!point.tenants.includes(tenant)) continue;
+      // Without an intact list, no chunk is known to be unneeded.
+      if (!(await hasIntactIds(store, name, point, tenant)) || !(await readIds(store, name, tenant, needed))) return;
     }
     for (const part of await store.directories(chunksDirectory(tenant)))
       if (PART_NAME_PATTERN.test(part)) await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);

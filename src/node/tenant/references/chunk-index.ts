@@ -12,11 +12,12 @@ import { batchesOf } from "#common/async/batches.ts";
 import { Serial } from "#common/async/serial.ts";
 import { machineSize } from "#common/process/system/machine-size.ts";
 import type { EngineShard, Shard } from "#node/metadata/engine.ts";
+import { isCorruption } from "#node/metadata/tables/errors.ts";
 import { FingerprintTable } from "./fingerprint-table.ts";
 
 /** Chunks that are scanned or looked up between two turns of the event loop: about a millisecond. */
 const STEP_CHUNKS = 512;
-/** Blocks of the table that are filtered in that time. */
+/** Blocks of the table that are filtered between two turns of the event loop. */
 const STEP_BLOCKS = 64;
 /** The memory of an entry, with the unused ends of the blocks. */
 const ENTRY_BYTES = 16;
@@ -186,6 +187,23 @@ export class ChunkIndex {
       if (this.#staleSlots.size > 0) await this.#purge();
       for (const member of [...this.#unindexed]) await this.#startScan(member)?.ended;
     });
+  }
+
+  /**
+   * Reads the rows of the shards that no scan has completed. Rows that were added next to a corrupt id can hide it from a single lookup.
+   * @throws NodeError "damaged"; the reason of `stop`
+   */
+  async checkUnindexed(stop: AbortSignal): Promise<void> {
+    for (const { shard } of [...this.#unindexed]) {
+      for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined; await nextTurn()) {
+        stop.throwIfAborted();
+        // The shard may be deleted meanwhile. The lookups report any other failure.
+        const ids: Uint8Array[] = await shard
+          .chunkIds(after, STEP_CHUNKS)
+          .catch((error: unknown) => (isCorruption(error) ? Promise.reject(error) : []));
+        after = ids[STEP_CHUNKS - 1];
+      }
+    }
   }
 
   /** Two chunks can share an entry, so single entries are never removed. The shard is scanned again instead. */

@@ -13,7 +13,7 @@ const CHUNKS_MAX = 262_144;
 const NEVER = -1;
 
 export class ReplacedChunks {
-  /** The size of those that their namespace no longer uses, until garbage collection has dealt with them. */
+  /** The size of the replaced chunks that their namespace no longer uses, until garbage collection has dealt with them. */
   garbageBytes = 0;
   /** Stored sizes by chunkName. */
   readonly #garbage = new Map<string, number>();
@@ -48,6 +48,18 @@ export class ReplacedChunks {
 
   isNeededByBackup(id: Uint8Array): boolean {
     return this.#unknownPeriod !== NEVER || (this.#needed.size > 0 && this.#needed.has(chunkName(id)));
+  }
+
+  /** The garbage that a new backup would release. Both numbers are Infinity while all of the tenant's garbage waits for one. */
+  awaitingBackup(): { chunks: number; bytes: number } {
+    if (this.#unknownPeriod !== NEVER) return { chunks: Number.POSITIVE_INFINITY, bytes: Number.POSITIVE_INFINITY };
+    const waiting = { chunks: 0, bytes: 0 };
+    for (const [name, bytes] of this.#garbage) {
+      if (!this.#needed.has(name)) continue;
+      waiting.chunks++;
+      waiting.bytes += bytes;
+    }
+    return waiting;
   }
 
   /** Whether the backup that began `period` may lack a relocation. The default stands for the stored backup. */
