@@ -7,6 +7,7 @@ import { parseArgs } from "node:util";
 import { Cluster } from "./cluster/cluster.ts";
 import { OTHER_TENANTS, runBalance } from "./failover/balance-run.ts";
 import { runCrowd } from "./failover/crowd-run.ts";
+import { runKeys } from "./failover/keys-run.ts";
 import { runUnfit } from "./failover/unfit-run.ts";
 import type { Finding, History } from "./history.ts";
 import { type Plan, runSeed } from "./run.ts";
@@ -24,13 +25,13 @@ Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the de
   --topology              node (default), or cluster for three nodes with etcd
   --s3                    run the nodes on a store that misbehaves, without mounts
   --scenario              crowd (many mounts return to a slow node); or, always on a cluster,
-                          unfit (nodes fail in part) or balance (several tenants)
+                          unfit (nodes fail in part), balance (several tenants) or keys (key changes)
   --workloads, --faults   limit what a seed chooses from
   --keep-going            continue after a finding, and print one line for each
   --history               print every system call, fault and log line, with its virtual time in seconds
   --digests               print a hash of each history`;
 const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
-const SCENARIOS: Record<string, Plan["main"]> = { crowd: runCrowd, unfit: runUnfit, balance: runBalance };
+const SCENARIOS: Record<string, Plan["main"]> = { crowd: runCrowd, unfit: runUnfit, balance: runBalance, keys: runKeys };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;
 /** SQLite's fsyncs are real, and cost nothing there. */

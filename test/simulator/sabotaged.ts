@@ -4,6 +4,8 @@ import "./runtime/install.ts";
 const { Filesystem } = await import("#client/fs/filesystem.ts");
 const { ChunkHolds } = await import("#node/tenant/references/chunk-holds.ts");
 const { NamespaceRanges } = await import("#client/fs/ranges/namespace-ranges.ts");
+const { KeyChanges } = await import("#node/cluster/replication/key-changes.ts");
+const { ClusterKeys } = await import("#node/cluster/replication/cluster-keys.ts");
 const { Recovery } = await import("#node/coherence/sessions/recovery.ts");
 const { Session } = await import("#node/coherence/sessions/session.ts");
 const { Tenant } = await import("#node/tenant/tenant.ts");
@@ -25,6 +27,17 @@ const BUGS: Record<string, () => void> = {
   "fixed-grace": () => {
     Recovery.prototype.extend = () => {};
     Object.defineProperty(Recovery.prototype, "holdsTimers", { value: false });
+  },
+  "early-key": () => {
+    const [{ addKey }, { add }] = [ClusterKeys.prototype, KeyChanges.prototype];
+    ClusterKeys.prototype.addKey = function (tenant, epoch, wrapped) {
+      this.acceptOffer(tenant, [...this.keys(tenant), { epoch, wrapped }]);
+      return addKey.call(this, tenant, epoch, wrapped);
+    };
+    KeyChanges.prototype.add = async function (record, key) {
+      await record.announce([...record.inForce, key]);
+      await add.call(this, record, key);
+    };
   },
   "no-holds": () => {
     ChunkHolds.prototype.isHeld = () => false;

@@ -75,7 +75,7 @@ function nodeFailure(error: NodeError): Failure {
       return failed("; delete its contents first, or use --force");
     case "io":
     case "damaged":
-      return failed("; check the storage node's log, and run: kiseki serve --verify");
+      return failed(error.message.includes("; see: ") ? "" : "; check the storage node's log, and run: kiseki serve --verify");
     case "exists":
     case "bad_request":
     case "missing_chunk":

@@ -45,6 +45,23 @@ describe.each([
   });
 });
 
+test("[KEY-2] a second replacement repairs a first grant's epoch under the former KEK", () => {
+  const [old, next, third] = KEKS;
+  const [first, replacement, stray] = [KeyRing.newDataKey(old, 1), KeyRing.newDataKey(next, 2, old), KeyRing.newDataKey(old, 10_001)];
+  const locked = [first, replacement, stray];
+  for (const kek of [old, next]) expect(() => KeyRing.open(kek, locked)).toThrow("cannot be decrypted");
+  const expected = [
+    ...recordKeys(KeyRing.open(next, [first, replacement]), [first, replacement]),
+    ...recordKeys(KeyRing.open(old, [first, stray]), [stray]),
+  ];
+  const repaired = [...locked, KeyRing.newDataKey(next, 10_002, old)];
+  const { grantKey, grant } = grantOf(next, repaired, true);
+  const replacedAgain = KeyRing.open(third, [...repaired, KeyRing.newDataKey(third, 10_003, next)]);
+  for (const ring of [KeyRing.open(next, repaired), KeyRing.open(grantKey, repaired, grant), replacedAgain])
+    expect(recordKeys(ring, locked)).toEqual(expected);
+  expect(() => KeyRing.open(old, repaired)).toThrow("key was replaced");
+});
+
 test("the keys and the grant that 0.7.0 has stored for two replacements still open", async () => {
   const stored = await Bun.file(`${import.meta.dir}/testing/replaced-keys.json`).json();
   const keys = stored.keys.map(([epoch, wrapped]) => ({ epoch, wrapped: Uint8Array.fromBase64(wrapped) }));

@@ -7,6 +7,8 @@ import { randomInt } from "node:crypto";
 /** In hexadecimal. It leaves 78 random bits in a serial number. */
 const CUTOFF_DIGITS = 12;
 const RANDOM_STEP_MAX_MS = 1_000_000;
+/** A cutoff is a time. Fewer than 1 in 400 random serial numbers end with one that is within ten years of now. */
+const PLAUSIBLE_MS = 10 * 365 * 86_400_000;
 const CUTOFF_LINE = /^# revoked-all=([^\s,]+),([0-9a-f]{12});\s*$/;
 
 export interface Cutoff {
@@ -27,6 +29,12 @@ export function laterThan(previous: number): number {
 export function nextCutoff(tenant: string, previous: string): Cutoff {
   const number = laterThan(Number.parseInt(previous || "0", 16));
   return { tenant, suffix: number.toString(16).padStart(CUTOFF_DIGITS, "0") };
+}
+
+/** The suffix of the cutoff after which a certificate was issued. null: its end is no plausible time, and so is random. */
+export function cutoffIn(serial: string): string | null {
+  const suffix = serial.slice(-CUTOFF_DIGITS).toLowerCase();
+  return suffix.length === CUTOFF_DIGITS && Math.abs(Number.parseInt(suffix, 16) - Date.now()) < PLAUSIBLE_MS ? suffix : null;
 }
 
 /** The cutoff's name, and its line in pki/revoked. Releases before 0.7.0 take the line for a comment. */

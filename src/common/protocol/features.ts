@@ -48,6 +48,7 @@ export const FEATURES: FeatureTable = {
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   issuers: { ops: ["grantIssue"], since: "0.4.0", description: "issuer credentials" },
   cutoffs: { ops: [], since: "0.7.0", description: "revoking certificates that it has not recorded" },
+  "key-offers": { ops: ["keyOffer", "replicaOffer"], since: "0.8.0", description: "storing a key before it takes effect" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
   ranges: {
     ops: ["rangeLease", "rangeFlush", "rangeClaim", "rangeRelease", "rangeRecall"],

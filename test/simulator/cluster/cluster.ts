@@ -40,6 +40,8 @@ export class Cluster implements Topology {
   readonly nodes: readonly SimulatedNode[];
   /** Called just before etcd records a node's claim of a tenant. */
   onClaim: (tenant: string, node: string) => void = () => {};
+  /** Called just before etcd records another list of the tenant's keys. */
+  onKeyChange: () => void = () => {};
   readonly #world: World;
   readonly #file: ClusterFile;
   readonly #etcd: SimulatedEtcd;
@@ -74,6 +76,7 @@ export class Cluster implements Topology {
     this.#etcd.onPut = (host, key) => {
       const owners = prefixOf(this.#file) + Key.owner.below();
       if (key.startsWith(owners)) this.onClaim(key.slice(owners.length), host);
+      if (key === prefixOf(this.#file) + Key.keymark(world.site.tenant)) this.onKeyChange();
       this.#checkWriter(host, key);
     };
   }

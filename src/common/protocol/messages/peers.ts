@@ -55,6 +55,8 @@ export type AllowanceRenewal = TypeOf<typeof renewal>;
 export const PEER_OPS = {
   /** A tenant's wrapped data keys. */
   replicaKeys: operation(80, { tenant: namespace }, { keys: wrappedKeys }),
+  /** The list of keys that the owner is about to commit. The replica responds when it is durable. */
+  replicaOffer: operation(82, { tenant: namespaceName, keys: wrappedKeys }, {}),
   /**
    * Returns part of a namespace's database as the body. Offset 0 creates a new copy, from which the same connection reads the later parts.
    * `seq` is its newest delta.

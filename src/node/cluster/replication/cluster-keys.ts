@@ -1,145 +1,87 @@
 /**
- * Replicates the tenants' wrapped data keys. They never enter etcd, which keeps old revisions. etcd has only their number (keys/<tenant>), and
- * nodes fetch missing keys from each other. A key is valid once a quorum of the tenant's replicas has it. Shredding completes when every
- * live replica has destroyed the keys; an absent one finds shredded/<tenant> before it serves.
- * keyquorum/<tenant> records how many keys have reached a quorum, so that they stay valid while new replicas lack them.
- *
- * A node that failed before it recorded a new key in etcd has an invalid key, whose number may have been reused. keymark/<tenant>
- * identifies the valid keys. It is updated only by compare-and-swap, so each value extends the previous one.
+ * Keeps this node's copy of the tenants' wrapped data keys equal to the list that etcd describes (key-record.ts). It takes the list from
+ * an owner's offer (key-changes.ts), or else fetches it from another node. Shredding completes when every live replica has destroyed the
+ * keys; an absent one finds shredded/<tenant> before it serves.
  *
  * This class also gives clients the identity of the data, which is the cluster's on every node. Every acknowledged change is in etcd, so a
  * failover loses nothing.
  */
 
-import { createHash } from "node:crypto";
 import { pollUntil } from "#common/async/poll.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import type { StoredKey } from "#common/protocol/messages/keys.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
-import type { ClusterState } from "../state/cluster-state.ts";
+import { KeyChanges, type KeyChangesOptions, SPREAD_POLL_MS, SPREAD_TIMEOUT_MS, storeOffer } from "./key-changes.ts";
+import { KeyRecord, markOf } from "./key-record.ts";
 
-/** Other nodes have this long to fetch a new key, or to destroy all. */
-const SPREAD_TIMEOUT_MS = 10_000;
-const SPREAD_POLL_MS = 10;
 const FETCH_RETRY_MS = 500;
 const SHREDDED = "shredded";
 
-interface WrappedKey {
-  epoch: number;
-  wrapped: Uint8Array;
-}
-
-export interface ClusterKeysOptions {
-  readonly database: NodeDatabase;
+export interface ClusterKeysOptions extends KeyChangesOptions {
   readonly instance: Uint8Array;
-  readonly node: string;
-  readonly state: ClusterState;
-  readonly replicasOf: (tenant: string) => string[];
-  /** Changes that need no owner. */
-  readonly write: (changes: readonly Change[]) => Promise<void>;
-  /** Like write, conditional on keymark/<tenant> being unchanged. */
-  readonly writeMark: (tenant: string, changes: readonly Change[]) => Promise<void>;
-  /** From the node at this address. */
-  readonly fetch: (address: string, tenant: string) => Promise<WrappedKey[]>;
+  /** Fetches the keys of the node at this address. */
+  readonly fetch: (address: string, tenant: string) => Promise<StoredKey[]>;
   /** Destroys this node's copy of the keys. */
   readonly shredHere: (tenant: string) => void;
   readonly logger: Logger;
-}
-
-function markOf(keys: readonly WrappedKey[]): string {
-  const hash = createHash("sha256");
-  for (const { epoch, wrapped } of keys) hash.update(`${epoch} ${wrapped.length} `).update(wrapped);
-  return hash.digest("hex");
 }
 
 export class ClusterKeys {
   readonly instance: Uint8Array;
   readonly start: { readonly number: number; readonly id: Uint8Array };
   readonly #options: ClusterKeysOptions;
+  readonly #changes: KeyChanges;
   readonly #fetching = new Set<string>();
   #stopped = false;
 
   constructor(options: ClusterKeysOptions) {
     this.#options = options;
+    this.#changes = new KeyChanges(options);
     this.instance = options.instance;
     this.start = { number: 1, id: options.instance };
   }
 
-  /** The number of keys according to etcd. */
-  #total(tenant: string): number {
-    return Number(this.#options.state.text(Key.keys(tenant)) ?? 0);
+  #recordOf(tenant: string): KeyRecord {
+    return new KeyRecord(this.#options, tenant);
   }
 
-  /** Whether `keys` begins with the valid keys. There is no mark if no key was added since an import. */
-  #fits(tenant: string, keys: readonly WrappedKey[]): boolean {
-    const total = this.#total(tenant);
-    const mark = this.#options.state.text(Key.keymark(tenant));
-    return keys.length >= total && (mark === null || markOf(keys.slice(0, total)) === mark);
+  keys(tenant: string): StoredKey[] {
+    return this.#changes.visible(this.#recordOf(tenant));
   }
 
-  /** The number of valid keys on this node. Unless it has all, this is an upper bound. */
-  #count(tenant: string): number {
-    const keys = this.#options.database.keys(tenant);
-    const total = this.#total(tenant);
-    return this.#fits(tenant, keys) ? total : Math.max(0, Math.min(keys.length, total - 1));
-  }
-
-  /** The number of keys that a quorum of the tenant's replicas has. */
-  #spread(tenant: string): number {
-    const { replicasOf, state, node } = this.#options;
-    const replicas = replicasOf(tenant);
-    const counts = replicas.map((replica) =>
-      replica === node ? this.#count(tenant) : Number(state.text(Key.hasKeys(replica, tenant)) ?? 0),
-    );
-    return counts.sort((a, b) => b - a)[Math.floor(replicas.length / 2)] ?? 0;
-  }
-
-  #recordedSpread(tenant: string): number {
-    return Number(this.#options.state.text(Key.keyquorum(tenant)) ?? 0);
-  }
-
-  keys(tenant: string): WrappedKey[] {
-    return this.#options.database
-      .keys(tenant)
-      .slice(0, Math.max(this.#spread(tenant), Math.min(this.#count(tenant), this.#recordedSpread(tenant))));
-  }
-
-  /** All keys on this node, for other nodes. */
-  keysHere(tenant: string): WrappedKey[] {
-    return this.#options.database.keys(tenant);
+  /** The keys on this node, for other nodes and for backups. It omits a key that etcd is known to lack. */
+  keysHere(tenant: string): StoredKey[] {
+    const record = this.#recordOf(tenant);
+    const { stored } = record;
+    return record.mark !== null && record.fits(stored) ? stored.slice(0, record.total) : stored;
   }
 
   /** Whether this node has all keys that it needs to serve the tenant. */
   isComplete(tenant: string): boolean {
     const { database } = this.#options;
-    return database.isShredded(tenant) || this.#fits(tenant, database.keys(tenant));
+    return database.isShredded(tenant) || this.#recordOf(tenant).fits(database.keys(tenant));
   }
 
-  /** @throws NodeError "exists"; "io" when too few nodes could be reached */
-  async addKey(tenant: string, epoch: number, wrapped: Uint8Array): Promise<void> {
-    const { database, node, writeMark } = this.#options;
-    if (!this.isComplete(tenant)) throw new NodeError("io", "this node is still fetching the tenant's data keys");
-    const exists = database.keys(tenant).some((key) => key.epoch === epoch);
-    if (!exists) database.addKey(tenant, epoch, wrapped);
-    const keys = database.keys(tenant);
-    const count = String(keys.length);
-    await writeMark(tenant, [
-      { put: Key.hasKeys(node, tenant), value: count },
-      { put: Key.keys(tenant), value: count },
-      { put: Key.keymark(tenant), value: markOf(keys) },
-    ]).catch(unreached);
-    const isSpread = await this.#wait(() => this.#count(tenant) >= keys.length && this.#spread(tenant) >= keys.length);
-    if (!isSpread) throw new NodeError("io", "a new data key needs a quorum of nodes, and too few can be reached");
-    // Another node's key may have replaced this one.
-    const isThis = database.keys(tenant).some((key) => key.epoch === epoch && Buffer.compare(key.wrapped, wrapped) === 0);
-    if (exists || !isThis) throw new NodeError("exists", `key epoch ${epoch} exists`);
+  /** @throws as KeyChanges.add */
+  prepareKey(tenant: string, key: StoredKey): Promise<void> {
+    return this.#changes.prepare(this.#recordOf(tenant), key);
+  }
+
+  /** @throws as KeyChanges.add */
+  addKey(tenant: string, epoch: number, wrapped: Uint8Array): Promise<void> {
+    return this.#changes.add(this.#recordOf(tenant), { epoch, wrapped });
+  }
+
+  /** Stores an owner's offer durably. @throws NodeError */
+  acceptOffer(tenant: string, keys: readonly StoredKey[]): void {
+    storeOffer(this.#options, this.#recordOf(tenant), keys);
   }
 
   async #publish(tenant: string, has: string, ...more: Change[]): Promise<void> {
-    const { write, node } = this.#options;
-    await write([{ put: Key.hasKeys(node, tenant), value: has }, ...more]).catch(unreached);
+    const { writer, node } = this.#options;
+    await writer.write([{ put: Key.hasKeys(node, tenant), value: has }, ...more]).catch(unreached);
   }
 
   async #wait(isDone: () => boolean): Promise<boolean> {
@@ -150,7 +92,7 @@ export class ClusterKeys {
   /** Reconciles this node's keys with etcd, after a change of keys/<tenant> or shredded/<tenant> or a possible failure. */
   changed(tenant: string): void {
     if (this.#stopped) return;
-    const { state, database, shredHere, node, write, logger } = this.#options;
+    const { state, database, shredHere, node, logger } = this.#options;
     const has = state.text(Key.hasKeys(node, tenant));
     if (state.text(`${SHREDDED}/${tenant}`) !== null) {
       try {
@@ -160,36 +102,54 @@ export class ClusterKeys {
         return;
       }
       if (has !== SHREDDED) this.#publish(tenant, SHREDDED).catch(() => undefined);
-    } else if (!this.isComplete(tenant)) void this.#fetch(tenant);
-    else {
-      const count = this.#count(tenant);
-      if (count > 0 && has !== String(count)) this.#publish(tenant, String(count)).catch(() => undefined);
-      // Only a node with all keys knows that they are the valid ones.
-      if (count > this.#recordedSpread(tenant) && this.#spread(tenant) >= count)
-        write([{ put: Key.keyquorum(tenant), value: String(count) }]).catch(() => undefined);
+      return;
     }
+    if (database.isShredded(tenant)) return;
+    const record = this.#recordOf(tenant);
+    const { total, mark } = record;
+    try {
+      if (!this.isComplete(tenant) && mark !== null) this.#adopt(record, database.offers.get(tenant, mark));
+    } catch {
+      // The fetch below meets the same fault of the disk, and logs it.
+    }
+    if (!this.isComplete(tenant)) return void this.#fetch(record);
+    if (Number(has) !== total) this.#publish(tenant, String(total)).catch(() => undefined);
+    // Only a node with all keys knows that they are the valid ones.
+    if (total > record.committed && record.spread >= total) record.confirm().catch(() => undefined);
   }
 
-  async #fetch(tenant: string): Promise<void> {
-    const { state, node, database, fetch, replicasOf, logger } = this.#options;
-    if (this.#fetching.has(tenant) || !replicasOf(tenant).includes(node)) return;
+  /** Makes `keys` the tenant's, if they are the list that this node lacks. A shredded tenant lacks none. */
+  #adopt(record: KeyRecord, keys: readonly StoredKey[]): void {
+    const { database } = this.#options;
+    if (this.isComplete(record.tenant) || !record.fits(keys)) return;
+    database.replaceKeys(record.tenant, keys.slice(0, record.total));
+    database.offers.deleteUpTo(record.tenant, record.committed);
+  }
+
+  async #fetch(record: KeyRecord): Promise<void> {
+    const { state, node, fetch, logger } = this.#options;
+    const { tenant } = record;
+    if (this.#fetching.has(tenant) || !record.replicas.includes(node)) return;
     this.#fetching.add(tenant);
     for (let isLogged = false; !this.#stopped && !this.isComplete(tenant); await Bun.sleep(FETCH_RETRY_MS)) {
+      const { mark } = record;
+      const marks = new Map<string, string>();
       for (const [other, address] of state.below(Key.node.below())) {
         if (other === node || this.isComplete(tenant)) continue;
-        const keys = await fetch(address, tenant).catch((): WrappedKey[] => []);
+        const keys = await fetch(address, tenant).catch((): StoredKey[] => []);
         if (this.#stopped) return;
-        // Keys that were shredded meanwhile must not be restored.
-        if (database.isShredded(tenant)) break;
+        marks.set(other, markOf(keys));
         try {
-          if (this.#fits(tenant, keys)) database.setKeys(tenant, keys.slice(0, this.#total(tenant)));
+          this.#adopt(record, keys);
         } catch (error) {
           if (!isLogged) logger.warn({ tenant, err: error }, "cannot store the tenant's data keys on this node; retrying");
           isLogged = true;
         }
       }
       if (this.isComplete(tenant)) break;
-      if (!isLogged)
+      if (record.mark === mark && this.#isAbandoned(record, marks) && (await record.withdrawTo(record.stored).catch(() => false)))
+        logger.warn({ tenant }, "the tenant's owner was lost before a quorum had its new data key; the unused key is withdrawn");
+      else if (!isLogged)
         logger.warn(
           { tenant },
           "no reachable node has all of the tenant's data keys; this node cannot serve the tenant until it has fetched them",
@@ -198,6 +158,21 @@ export class ClusterKeys {
     }
     this.#fetching.delete(tenant);
     this.changed(tenant);
+  }
+
+  /**
+   * Whether the keys that this node lacks were only announced, by an owner that is gone. The proof is that too many replicas have exactly
+   * this node's list for the others to be a quorum. An empty disk proves nothing. `marks` has the lists of the other nodes.
+   */
+  #isAbandoned(record: KeyRecord, marks: ReadonlyMap<string, string>): boolean {
+    const { state, node } = this.#options;
+    const { stored, replicas } = record;
+    const isAnnounced = stored.length >= Math.max(1, record.committed) && stored.length < record.total;
+    if (!isAnnounced || record.isShredded || state.text(Key.owner(record.tenant)) !== null) return false;
+    const witnesses = replicas.filter(
+      (replica) => record.reportedBy(replica) === stored.length && (replica === node || marks.get(replica) === markOf(stored)),
+    );
+    return replicas.length - witnesses.length < record.quorum;
   }
 
   /** Call after the local keys are destroyed. Resolves when all live replicas have destroyed theirs. @throws NodeError "io" */
@@ -214,7 +189,7 @@ export class ClusterKeys {
   }
 
   isShredded(tenant: string): boolean {
-    return this.#options.database.isShredded(tenant) || this.#options.state.text(`${SHREDDED}/${tenant}`) !== null;
+    return this.#recordOf(tenant).isShredded;
   }
 
   knowsStart(id: Uint8Array): boolean {

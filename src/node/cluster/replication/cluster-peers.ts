@@ -69,6 +69,7 @@ export class ClusterPeers implements Peers {
       chunks: () => (this.#stopped ? null : this.#chunkHost),
       clients: () => (this.#stopped ? null : this.#clientHost),
       keys: (tenant) => keys.keysHere(tenant),
+      acceptOffer: (offer) => keys.acceptOffer(offer.tenant, offer.keys),
       copy: async (tenant, namespace, path) => {
         // The owner would create it by opening it.
         if (!logs.namespaces(tenant).includes(namespace)) throw new NodeError("not_found", `no namespace ${namespace}`);
