@@ -37,10 +37,15 @@ export function registerFsck(program: Command): void {
       const typed = (key: "passphraseFile" | "passphraseCommand") =>
         command.getOptionValueSource(key) === "cli" ? options[key] : undefined;
       const { fsckCommand } = await import("./run.ts");
-      await fsckCommand(mountpoint, path, {
-        ...options,
-        passphraseFile: typed("passphraseFile"),
-        passphraseCommand: typed("passphraseCommand"),
-      });
+      await fsckCommand(
+        mountpoint,
+        path,
+        {
+          ...options,
+          passphraseFile: typed("passphraseFile"),
+          passphraseCommand: typed("passphraseCommand"),
+        },
+        command.getOptionValueSource("dataDir") === "cli" ? command.getOptionValue("dataAddr") : null,
+      );
     });
 }

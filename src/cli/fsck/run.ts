@@ -10,6 +10,7 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { passphraseSource } from "#common/process/passphrase.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
+import { formatAddress } from "#common/protocol/address.ts";
 import { pathText } from "#common/protocol/codec/path-text.ts";
 import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
@@ -21,8 +22,13 @@ import type { FsckOptions } from "./options.ts";
 /** An estimate for the progress bar: the inode and its name. */
 const RECORDS_PER_INODE = 2;
 
-/** @throws CommandError, CredentialsError, TransportError, NodeError, FsError */
-export async function fsckCommand(mountpoint: string, path: string | undefined, options: FsckOptions): Promise<void> {
+/** `namedNode` is the address of the node in --data-dir, or null. @throws CommandError, CredentialsError, TransportError, NodeError, FsError */
+export async function fsckCommand(
+  mountpoint: string,
+  path: string | undefined,
+  options: FsckOptions,
+  namedNode: string | null,
+): Promise<void> {
   const place = await mountedPlace(mountpoint, path);
   if (place.isInSnapshots)
     throw new CommandError(
@@ -31,6 +37,11 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
     );
   if (options.repair === true && place.namespaces?.some((ns) => parseSnapshotAddress(ns) !== null) === true)
     throw new CommandError(ExitStatus.usage, `${place.mountpoint}: a snapshot cannot be repaired; run the check without --repair`);
+  if (options.repair === true && namedNode !== null && !place.dataAddresses.map(formatAddress).includes(namedNode))
+    throw new CommandError(
+      ExitStatus.usage,
+      `${place.mountpoint}: not a mount of the node at ${namedNode}; omit --data-dir, or give kiseki://NAMESPACE`,
+    );
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand) ?? new GivenOptions(optionLayers()).passphrase;
   const { path: file, credentials } = await findAndUnlock({
     ...credentialsOfCommand(options, place.credentials),

@@ -6,13 +6,13 @@ import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, Tena
 
 const CA = "pki directory in a node's data directory; with --data-addr, a copy of it. An issuer's --credentials need none";
 
-function isAddressTyped(command: Command): boolean {
-  return command.getOptionValueSource("dataAddr") === "cli";
-}
-
 export function registerGrants(tenant: Command): void {
   const declare = (name: string, { connects = false } = {}): Command =>
-    withNodeOptions(withCaOptions(tenant.command(name), CA, { connects }), { optional: true, namesTenant: true }).argument("<name>");
+    withNodeOptions(withCaOptions(tenant.command(name), CA, { connects }), {
+      optional: true,
+      namesTenant: true,
+      usesDirectory: !connects,
+    }).argument("<name>");
   withRequiredCa(tenant.command("issuer"))
     .description(
       "Create an issuer of a tenant's grants. Its file takes the place of --ca for grants and the limits of namespaces. It reaches all of the tenant's data, but cannot shred it.",
@@ -50,9 +50,9 @@ export function registerGrants(tenant: Command): void {
   declare("grants")
     .description("List a tenant's grants that have not expired.")
     .option("--json", "print one JSON object per grant")
-    .action(async (name: string, options: TenantGrantsOptions, command: Command) => {
+    .action(async (name: string, options: TenantGrantsOptions) => {
       const { listGrantsCommand } = await import("./grants.ts");
-      await listGrantsCommand(name, options, isAddressTyped(command));
+      await listGrantsCommand(name, options);
     });
   declare("revoke")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
@@ -61,8 +61,8 @@ export function registerGrants(tenant: Command): void {
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .option("--keep-grants", "with the --serial of an issuer: leave its grants valid")
-    .action(async (name: string, options: TenantRevokeOptions, command: Command) => {
+    .action(async (name: string, options: TenantRevokeOptions) => {
       const { revokeTenantCommand } = await import("./revoke.ts");
-      await revokeTenantCommand(name, options, isAddressTyped(command));
+      await revokeTenantCommand(name, options);
     });
 }

@@ -7,7 +7,6 @@ import { describeCertificate } from "#common/pki/certificates.ts";
 import { issueForTenant, readSigner } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { ListedGrant } from "#common/protocol/messages.ts";
-import { ownNodeAddress } from "../shared/connect/own-node.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
@@ -48,8 +47,8 @@ function asIssuer(tenant: string, options: TenantGrantOptions, wanted: WantedGra
 async function withCa(pki: string, tenant: string, options: TenantGrantOptions, wanted: WantedGrant): Promise<Issued> {
   const { cluster, ca } = readSigner(pki, tenant);
   const operator = await issueForTenant(pki, tenant);
-  const dataAddr = options.dataAddr ?? ownNodeAddress(pki);
-  if (dataAddr === null)
+  const { dataAddr } = options;
+  if (dataAddr === undefined)
     throw new CommandError(ExitStatus.usage, `no storage node is running with ${pki}; start it, or give --data-addr HOST:PORT`);
   const issued = await withNodeAndKek({ ...options, dataAddr, tenant }, (node, master) => {
     if (master.cluster !== cluster)

@@ -52,14 +52,9 @@ async function grantsOfDirectory(directory: DataDirectory, tenant: string): Prom
   }));
 }
 
-/** The nodes to ask. A configured address does not count on a node's host, where the node may be stopped. */
-export function remoteAddress(pki: string, dataAddr: string | undefined, isTyped: boolean): string | undefined {
-  return isTyped || dataDirectoryOf(pki) === null ? dataAddr : undefined;
-}
-
-async function findGrants(name: string, options: TenantGrantsOptions, isAddressTyped: boolean): Promise<ListedGrant[]> {
+async function findGrants(name: string, options: TenantGrantsOptions): Promise<ListedGrant[]> {
   const pki = options.ca === undefined ? null : resolve(options.ca);
-  const dataAddr = pki === null ? options.dataAddr : remoteAddress(pki, options.dataAddr, isAddressTyped);
+  const { dataAddr } = options;
   if (dataAddr !== undefined) {
     if (pki === null) return await withNode({ ...options, dataAddr, tenant: name }, (node) => listGrants(node));
     return await withClient(nodeAddresses(dataAddr), await issueForTenant(pki, name), listGrants);
@@ -70,10 +65,10 @@ async function findGrants(name: string, options: TenantGrantsOptions, isAddressT
 }
 
 /** @throws CommandError, PkiError, TransportError, NodeError */
-export async function listGrantsCommand(name: string, options: TenantGrantsOptions, isAddressTyped: boolean): Promise<void> {
+export async function listGrantsCommand(name: string, options: TenantGrantsOptions): Promise<void> {
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
-  const grants = (await findGrants(name, options, isAddressTyped)).filter(({ expiresMs }) => expiresMs > Date.now());
+  const grants = (await findGrants(name, options)).filter(({ expiresMs }) => expiresMs > Date.now());
   grants.sort((a, b) => a.createdMs - b.createdMs);
   await Bun.write(Bun.stdout, grants.map((grant) => describeGrant(name, grant)[options.json === true ? "json" : "text"]).join(""));
 }

@@ -14,7 +14,7 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { setLimits } from "#node/maintenance/settings.ts";
 import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "#node/space/limits.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
-import { ownNodeAddress } from "../shared/connect/own-node.ts";
+import { nodeAddressOf } from "../shared/connect/node-address.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
@@ -38,7 +38,7 @@ export async function limitTenantCommand(name: string, options: TenantLimitOptio
     throw new UsageError("--namespaces limits the whole tenant; give it without --namespace");
   const directory = dataDir !== undefined && ca === undefined ? directoryOf(name, resolve(dataDir)) : null;
   if (namespace !== undefined && directory !== null && existsSync(directory.member)) {
-    const dataAddr = ownNodeAddress(directory.pki);
+    const dataAddr = await nodeAddressOf(directory);
     if (dataAddr === null)
       throw new CommandError(
         ExitStatus.usage,

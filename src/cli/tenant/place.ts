@@ -7,8 +7,10 @@ import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { placeTenant, storeOfTenant } from "#node/chunks/placement/place-tenant.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { askNode } from "#node/maintenance/control-client.ts";
 import { setStoreAccess } from "#node/maintenance/settings.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
+import { notRunning } from "../shared/connect/node-address.ts";
 import { accessOf, chunksOf } from "../shared/options/chunks-options.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import type { TenantPlaceOptions } from "./options.ts";
@@ -23,6 +25,9 @@ export async function placeTenantCommand(name: string, options: TenantPlaceOptio
   try {
     const chunks = place === undefined ? await storeOfTenant(directory, name) : formatChunksPlace(place);
     if (place !== undefined) {
+      // A stopped member's directory may be a copy, and the store is that of the live cluster.
+      if (existsSync(directory.member) && (await askNode(directory, "/settings", { method: "GET" })) === null)
+        throw notRunning(directory.path);
       await placeTenant(directory, name, chunks, access);
       await changeSettings(directory, setStoreAccess, { tenant: name, access });
     }

@@ -1,17 +1,38 @@
 /** A command's side of control-socket.ts. */
-import { existsSync } from "node:fs";
+import { existsSync, lstatSync, statSync } from "node:fs";
 import { z } from "zod";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 const failureSchema = z.object({ error: z.string(), code: z.string().optional() });
 
-/** Sends a POST, unless `init` has another method. null: no node runs, or it has not responded. */
+/** The response to GET /address. Nodes before 0.8.0 lack that request. */
+const identitySchema = z.object({ directoryInode: z.string() });
+
+/** Sends a POST, unless `init` has another method. null: no node runs, or it has not responded. @throws Error, one line */
 export async function askNode(directory: DataDirectory, path: string, init: BunFetchRequestInit = {}): Promise<Response | null> {
   if (!existsSync(directory.control)) return null;
-  const send = (unix: string): Promise<Response> => fetch(`http://kiseki${path}`, { method: "POST", timeout: false, ...init, unix });
+  await requireOwnSocket(directory, init.signal ?? null);
+  return await send(directory, path, init);
+}
+
+function send({ control }: DataDirectory, path: string, init: BunFetchRequestInit): Promise<Response | null> {
+  const ask = (unix: string): Promise<Response> => fetch(`http://kiseki${path}`, { method: "POST", timeout: false, ...init, unix });
   // A killed node leaves its socket behind.
-  return await withSocketPath(directory.control, send).catch(() => null);
+  return withSocketPath(control, ask).catch(() => null);
+}
+
+/** A copy that is made of links, as by cp -al, has the socket of the original's node. @throws Error, one line */
+async function requireOwnSocket(directory: DataDirectory, signal: AbortSignal | null): Promise<void> {
+  const socket = lstatSync(directory.control, { throwIfNoEntry: false });
+  if (socket === undefined || (socket.nlink <= 1 && !socket.isSymbolicLink())) return;
+  const response = await send(directory, "/address", { method: "GET", signal });
+  if (response === null || (response.ok && identitySchema.parse(await response.json()).directoryInode === inodeOf(directory))) return;
+  throw new Error(`${directory.control}: is linked with another directory, whose node it may reach; delete this file in the copy`);
+}
+
+export function inodeOf({ path }: DataDirectory): string {
+  return String(statSync(path, { bigint: true }).ino);
 }
 
 /** The error for a response that is not ok. A refused change reads the same as in the command's own process. */

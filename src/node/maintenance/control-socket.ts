@@ -1,6 +1,7 @@
 /**
  * The control socket for local commands: HTTP on DIR/control.sock. The data directory's permissions restrict who can connect.
  *
+ *     GET  /address         -> {address, network, directoryInode}: where the node listens, in which network namespace, and for which directory
  *     POST /backup          -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see operator-gc.ts
@@ -17,9 +18,11 @@ import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
 import type { Logger } from "#common/log.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
+import { networkOf } from "#common/process/system/network-namespace.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "#node/datadir/snapshot.ts";
 import type { FrozenShards } from "#node/metadata/sqlite/engine.ts";
+import { inodeOf } from "./control-client.ts";
 import type { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, operatorGcSchema, type TenantSwept } from "./operator-gc.ts";
 import { referenceLines } from "./reference-scan.ts";
@@ -42,6 +45,7 @@ const sharedKindSchema = z.enum(["files", "revocations", "grants"]);
 export type SharedKind = z.infer<typeof sharedKindSchema>;
 
 export interface ControlledNode extends SnapshotSource {
+  readonly address: () => string;
   readonly settings: SettingsHost;
   readonly share: (kind: SharedKind) => Promise<void>;
   readonly collector: Pick<GarbageCollector, "hold">;
@@ -66,12 +70,14 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
   removeSnapshot(directory);
   removeLeftWork(node);
   const backup = new BackupSlot(node);
+  const identity = { network: networkOf("self"), directoryInode: inodeOf(directory) };
   const server = withSocketPath(directory.control, (unix) =>
     Bun.serve({
       unix,
       ...NO_IDLE_TIMEOUT,
       development: false,
       routes: {
+        "/address": { GET: () => Response.json({ address: node.address(), ...identity }) },
         "/status": { GET: async () => Response.json(await node.status()) },
         "/gc": {
           POST: async ({ url }) =>

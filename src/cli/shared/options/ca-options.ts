@@ -1,5 +1,6 @@
 /** --ca, and --data-dir, which replaces --ca and --data-addr on a node's host. A command's action sees only --ca and --data-addr. */
 import { type Command, Option } from "commander";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { UsageError } from "../usage-error.ts";
 
 interface Variant {
@@ -33,12 +34,23 @@ export function withDataDir(command: Command): Command {
 
 /** Removes --data-dir, sets --data-addr if the command connects, and returns the node's pki directory. @throws CommandError */
 async function resolveDataDir(command: Command, dataDir: string, connects: boolean): Promise<string> {
-  const { pkiOf, requireOwnNode } = await import("../connect/own-node.ts");
-  const pki = pkiOf(dataDir);
-  command.setOptionValue("dataDir", undefined);
-  if (connects && command.getOptionValueSource("dataAddr") !== "cli")
-    command.setOptionValueWithSource("dataAddr", requireOwnNode(pki), "cli");
-  return pki;
+  const { requireDataDirectory } = await import("../connect/own-node.ts");
+  const directory = requireDataDirectory(dataDir);
+  command.setOptionValueWithSource("dataDir", undefined, "cli");
+  if (connects) await useNodeOf(command, directory, "required");
+  return directory.pki;
+}
+
+/**
+ * The rule by which every command chooses its node. A typed --data-addr wins. Otherwise a data directory, or its pki directory, names
+ * its own node, and an address from the environment or config.toml never takes its place. With "optional", a stopped node leaves the
+ * command without an address, and "none" is for a command that works on the directory itself. @throws CommandError
+ */
+export async function useNodeOf(command: Command, directory: DataDirectory, need: "required" | "optional" | "none"): Promise<void> {
+  if (command.getOptionValueSource("dataAddr") === "cli") return;
+  const { nodeAddressOf, requireNodeOf } = await import("../connect/node-address.ts");
+  const address = need === "none" ? null : await (need === "required" ? requireNodeOf : nodeAddressOf)(directory);
+  command.setOptionValueWithSource("dataAddr", address ?? undefined, "cli");
 }
 
 export function withRequiredCa(command: Command): Command {

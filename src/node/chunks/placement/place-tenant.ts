@@ -1,12 +1,16 @@
 /** The operator's side of record.ts. Nodes may run meanwhile. */
 
+import { existsSync } from "node:fs";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { pagesOfParts } from "../listing.ts";
 import { objectPages } from "../objects/object-directory.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
+import { objectRecords } from "../objects/object-records.ts";
 import { markOwner, ownerOf } from "../objects/owner-mark.ts";
 import { openPlace } from "../open-place.ts";
 import { readPlace, type StoredAccess, type StoredPlace } from "../place-file.ts";
+import { guestProblem, readClaim } from "../store-claim.ts";
 import { readAccess, writeAccess } from "./access-file.ts";
 import { type PlacementRecord, proposeRecord, readRecord, requireToken, tokenName } from "./record.ts";
 
@@ -49,6 +53,8 @@ export function placeTenant(directory: DataDirectory, tenant: string, chunks: st
       );
     const before = await readRecord(main, tenant);
     if (before === null ? await hasChunks(main, tenant) : before.store?.chunks !== chunks) throw fixed(before);
+    if (before === null && (await isGuest(directory, main, stored)))
+      throw new Error(`no tenant can be placed while ${guestProblem(stored.chunks)}`);
     await requireExclusiveCreate(main, stored.chunks);
     await withPlace(chunks, access, async (target) => {
       const record =
@@ -57,6 +63,12 @@ export function placeTenant(directory: DataDirectory, tenant: string, chunks: st
       await requireToken(target, tenant, record.store);
     });
   });
+}
+
+/** Whether a single node's directory is a copy. The store's holder would follow its record too. */
+async function isGuest(directory: DataDirectory, main: ObjectPlace, { chunks }: StoredPlace): Promise<boolean> {
+  const claim = existsSync(directory.member) ? null : await readClaim(objectRecords(main, chunks));
+  return claim !== null && claim !== "corrupt" && claim.home !== (await new DirectoryTimeline(directory).home());
 }
 
 /** For an import: tenants that `from` has placed stay in their stores under the main store of `to`. @throws Error, one line; NodeError */
