@@ -50,6 +50,10 @@ const SHORT_MAX_BYTES = 256 * KIB;
 /** A network filesystem reports the size of its transfers as its block size. Its disks usually have this one. */
 const REMOTE_BLOCK_BYTES = 4 * KIB;
 const SECOND_NS = 1e9;
+/** The filesystems of DISK_TYPES and kiseki store nanoseconds, except for ext4 with small inodes. A round ctime there is a coincidence. */
+const DISK_TIME_STEPS_NS = [SECOND_NS, 1];
+/** Other filesystems may also store hundredths of a second (exFAT), milliseconds, microseconds, or 100 ns (SMB). */
+const OTHER_TIME_STEPS_NS = [SECOND_NS, 1e7, 1e6, 1e3, 100, 1];
 /** Another shard can make the directory read-only again between the chmod and the call. */
 const UNLOCK_ATTEMPTS_MAX = 16;
 const OWNER_ACCESS = 0o700;
@@ -72,8 +76,10 @@ class LocalTree implements Tree {
   readonly isFuse: boolean;
   readonly hasTrueIds: boolean;
   readonly rootFd: number;
-  /** It starts at the coarsest value, and each ctime can only prove a finer one. */
+  /** The resolution of timestamps. It starts at the coarsest value, and each ctime can only prove a finer one. */
   timeStepNs: number;
+  /** The resolutions that the filesystem may have, coarsest first. */
+  readonly #timeStepsNs: readonly number[];
   evictsPages = false;
   /** Refused although the process is root: by NFS with root_squash, in a user namespace, or for lack of a capability. */
   readonly refused = { users: new Set<number>(), groups: new Set<number>(), xattrs: new Set<Name>() };
@@ -88,6 +94,7 @@ class LocalTree implements Tree {
     this.isWritable = isWritable;
     this.isRemote = !DISK_TYPES.includes(type);
     this.isFuse = type === FUSE_TYPE;
+    this.#timeStepsNs = isKiseki || !this.isRemote ? DISK_TIME_STEPS_NS : OTHER_TIME_STEPS_NS;
     this.timeStepNs = type === FAT_TYPE ? 2 * SECOND_NS : SECOND_NS;
   }
 
@@ -115,7 +122,8 @@ class LocalTree implements Tree {
   }
 
   statOf({ device, ino, mode, nlink, uid, gid, rdev, size, blocks, atime, mtime, ctime }: InodeStatus): Stat {
-    if (this.timeStepNs <= SECOND_NS) while (ctime.nsec % this.timeStepNs !== 0) this.timeStepNs /= 10;
+    if (this.timeStepNs <= SECOND_NS && ctime.nsec % this.timeStepNs !== 0)
+      this.timeStepNs = this.#timeStepsNs.find((step) => ctime.nsec % step === 0) ?? 1;
     return { id: `${device}:${ino}`, mode, nlink, uid, gid, rdev, size, blocks, atime, mtime, ctime };
   }
 

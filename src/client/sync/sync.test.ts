@@ -11,8 +11,10 @@ import { MIB } from "#common/protocol/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { longTest } from "#test/support/long.ts";
+import { isSameTime } from "./attributes.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { Filter } from "./filter.ts";
+import { openLocalDirectory } from "./local-tree.ts";
 import { parseLocation } from "./location.ts";
 import type { OpenNamespaces } from "./open-locations.ts";
 import { resumableName, uniqueName } from "./partial-names.ts";
@@ -420,4 +422,26 @@ test("the division into shards never changes, because the tasks of one array may
       2389723796,
     ]
   `);
+});
+
+test("[SYNC-3] a shard's verification reports a hard link that the copy has gained", async () => {
+  const [from, to] = [local({ a: "content" }), local()];
+  fs.linkSync(join(from, "a"), join(from, "b"));
+  const addLink = (_: Directory, { tree }: Directory) =>
+    spyOn(tree, "dropCaches").mockImplementation(async () => {
+      if (fs.existsSync(join(to, "a"))) fs.linkSync(join(to, "a"), join(local(), "extra"));
+    });
+  let failures = 0;
+  for (const index of [1, 2]) failures += (await sync(from, to, { shard: { index, count: 2 }, verifies: true }, addLink)).failures;
+  expect(failures).toBe(2);
+});
+
+test("a ctime that happens to be round does not hide a change of 1 ns", async () => {
+  using directory = await openLocalDirectory(Buffer.from("/dev/shm"), false);
+  const { tree } = directory;
+  const at = (nsec: number) => ({ sec: 1, nsec });
+  tree.timeStepNs = 1e9;
+  expect([isSameTime(at(1), at(0), tree), isSameTime(at(6), at(5), tree)]).toEqual([true, false]);
+  tree.statOf({ ctime: at(123_000) });
+  expect(isSameTime(at(1), at(0), tree)).toBeFalse();
 });
