@@ -39,6 +39,7 @@ export interface TestClusterOptions {
 
 export class TestCluster {
   readonly etcd: TestEtcd;
+  #reportFailure = "";
   readonly file: string;
   readonly #serve: (name: string) => readonly string[];
   readonly #env: Record<string, string>;
@@ -103,9 +104,13 @@ export class TestCluster {
     return stdout === "" ? null : (JSON.parse(stdout) as ClusterStatus);
   }
 
-  /** As status(), without starting a process. It is for polling. */
+  /** As status(), without starting a process. It is for polling, so it prints each new cause of a failure once. */
   report(): Promise<ClusterReport | null> {
-    return reportCluster(readClusterFile(this.file)).catch(() => null);
+    return reportCluster(readClusterFile(this.file)).catch((error: unknown) => {
+      if (String(error) !== this.#reportFailure) console.error("the cluster has no report:", error);
+      this.#reportFailure = String(error);
+      return null;
+    });
   }
 
   /** Waits until the tenant has an owner, and returns it. */
