@@ -25,7 +25,7 @@ until [ -e data/listen ]; do kill -0 $node; sleep 0.1; done
 kiseki tenant create acme --ca data/pki --out acme.json > /dev/null
 export KISEKI_DATA_ADDR=127.0.0.1:9100 KISEKI_CREDENTIALS=$PWD/acme.json KISEKI_CACHE_DIR=$PWD/cache
 mkdir mnt
-kiseki run mnt --log-file mount.log -- sh -c 'seq 500000 > mnt/numbers'
+kiseki-client-fuse run mnt --log-file mount.log -- sh -c 'seq 500000 > mnt/numbers'
 ln -s "$1/bin/kiseki" mount.kiseki
 ./mount.kiseki 127.0.0.1:9100/acme mnt -o log_file=$PWD/mount.log
 seq 500000 | cmp - mnt/numbers && echo "read back"
