@@ -29,20 +29,21 @@ afterAll(cleanUp);
 const untilUp = (index: number) => until(async () => (await metric(http, `chunk_server_up{server="${index}"}`)) === 1);
 const ownCredentials = async () => ["--data-addr", node.addr, "--credentials", await node.credentials("t"), "--json"];
 
-test("[SERVER-1] the servers carry all reads, and status, clients, the metrics and the dashboard show that", async () => {
+test("[SERVER-1] the servers carry all reads and writes, and status, clients, the metrics and the dashboard show that", async () => {
   await using mount = await TestMount.mount(node, NO_DISK_CACHE);
   expect((await readFile(`${mount.path}/file`)).equals(content)).toBe(true);
   // A scrape waits only a second for the servers' reports.
-  await until(async () => (await metric(http, "carried_bytes_total")) >= content.length, "the servers to report all reads");
+  await until(async () => (await metric(http, "carried_bytes_total")) >= 2 * content.length, "the servers to report all transfers");
   const each = await Promise.all([0, 1].map((index) => metric(http, `chunk_server_carried_bytes_total{server="${index}"}`)));
   const total = (each[0] ?? 0) + (each[1] ?? 0);
   expect(each.map((bytes) => bytes > 0)).toEqual([true, true]);
-  expect(total).toBeGreaterThanOrEqual(content.length);
+  expect(total).toBeGreaterThanOrEqual(2 * content.length);
   expect(await metric(http, "carried_bytes_total")).toBe(total);
   expect(await metric(http, 'chunk_server_tenant_bytes_total{tenant="t"}')).toBe(total);
 
   const page = (await (await fetch(`http://127.0.0.1:${http}/data`)).json()) as PageData;
-  expect(page.readBytes).toBeGreaterThanOrEqual(total);
+  expect(page.readBytes).toBeGreaterThanOrEqual(content.length);
+  expect(page.readBytes + page.writtenBytes).toBeGreaterThanOrEqual(total);
   const rows = page.tables.find(({ title }) => title === "Chunk servers")?.rows ?? [];
   expect(rows.map(([, port, state]) => `127.0.0.1:${port} ${state}`)).toEqual([0, 1].map((index) => `${node.serverAddr(index)} up`));
 
@@ -55,10 +56,10 @@ test("[SERVER-1] the servers carry all reads, and status, clients, the metrics a
   const remote = JSON.parse(await runOk(KISEKI, ["status", ...(await ownCredentials())]));
   expect(remote.chunkServers).toEqual([0, 1].map((index) => ({ address: node.serverAddr(index) })));
   const sent = (await runOk(KISEKI, ["clients", ...(await ownCredentials())])).matchAll(/"sentBytes": ?(\d+)/g);
-  expect(sent.some(([, bytes]) => Number(bytes) >= total)).toBe(true);
+  expect(sent.some(([, bytes]) => Number(bytes) >= content.length)).toBe(true);
 });
 
-test("[SERVER-1] a server writes nothing to the node's disk, serves a replaced chunk's new file, and closes a deleted one", async () => {
+test("[SERVER-1] a server stores a chunk, serves a replaced chunk's new file, and closes a deleted one", async () => {
   const tls = identityIn(await node.credentials("t"));
   const [owner, server] = [await connect(node.addr, tls), await connect(node.serverAddr(0), tls, { role: "chunks" })];
   const [id, other] = [randomBytes(32), randomBytes(32)];
@@ -68,8 +69,7 @@ test("[SERVER-1] a server writes nothing to the node's disk, serves a replaced c
     await server.call("chunkGet", { id, offset: 10, length: into.length }, { bodyInto: into });
     return into[0];
   };
-  expect(await outcomeOf(server.call("chunkPut", { id }, { body: [Buffer.alloc(100, 1)] }))).toBe("over_quota");
-  await owner.call("chunkPut", { id }, { body: [Buffer.alloc(100, 1)] });
+  expect(await outcomeOf(server.call("chunkPut", { id }, { body: [Buffer.alloc(100, 1)] }))).toBe("ok");
   await owner.call("chunkPut", { id: other }, { body: [Buffer.alloc(100, 2)] });
   expect(await read()).toBe(1);
   expect(readdirSync(join(node.dataDir, "tmp"))).toEqual(["t"]);

@@ -76,7 +76,22 @@ export interface StoredElsewhere {
 export interface UploadRestriction {
   /** Asked if the store lacks the chunk. True refuses the upload. */
   isReferenced(id: Uint8Array): MaybePromise<boolean>;
+  /** Present if a chunk server writes to its node's own disk. */
+  readonly turn?: WriteTurn | undefined;
 }
+
+/** A chunk server's permission to write one chunk to its node's own disk. No other process writes or deletes that chunk meanwhile. */
+export interface WriteTurn {
+  readonly temporaryPath: string;
+  /** Other tenants are using the disk, so a large chunk must be written in pieces. */
+  readonly isCrowded: boolean;
+}
+
+/**
+ * Lets a chunk server store a chunk of `bytes`. `write` resolves, once that server has stopped writing, to whether the chunk is durable.
+ * It is not called if only the node may store the chunk.
+ */
+export type DelegateWrite = (id: Uint8Array, bytes: number, write: (turn: WriteTurn) => Promise<boolean>) => Promise<void>;
 
 export type TakeMemory = (bytes: number) => Uint8Array;
 
@@ -86,6 +101,8 @@ export interface ChunkStore {
    * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.
    */
   put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number, restriction?: UploadRestriction): Promise<{ existed: boolean }>;
+  /** Present only for a single node's own disk. */
+  readonly delegate?: DelegateWrite | undefined;
   /** Whether the store itself lets only one of two nodes create a chunk. It may write a probe. */
   hasExclusiveCreate(): Promise<boolean>;
   /** Accepts a chunk that another cluster node has stored, as if it were just put. False if it is missing or differs, and must be put. */

@@ -51,6 +51,8 @@ export class TenantDisk {
   readonly #disk: DiskShare;
   /** Pieces in flight or queued. */
   #pieces = 0;
+  /** Running calls of whileCrowded(). */
+  #crowdedCount = 0;
   #lastPiece: Promise<void> = Promise.resolve();
 
   constructor(disk: DiskShare) {
@@ -58,7 +60,17 @@ export class TenantDisk {
   }
 
   get isAlone(): boolean {
-    return this.#disk.isAlone(this);
+    return this.#crowdedCount === 0 && this.#disk.isAlone(this);
+  }
+
+  /** Runs `work` as if other tenants used the disk. A chunk server learns of them from its node. */
+  async whileCrowded<T>(work: () => Promise<T>): Promise<T> {
+    this.#crowdedCount++;
+    try {
+      return await work();
+    } finally {
+      this.#crowdedCount--;
+    }
   }
 
   /** Resolves after the tenant's pieces and their pauses; null if there is nothing to wait for. */
@@ -77,7 +89,10 @@ export class TenantDisk {
     }
   }
 
-  /** Runs a write and fsync of at most PIECE_BYTES: at once if the tenant is alone, otherwise after its earlier pieces. */
+  /**
+   * Runs a write and fsync of at most PIECE_BYTES, or a chunk server's series of them: at once if the tenant is alone, otherwise after its
+   * earlier pieces.
+   */
   async piece(work: () => Promise<void>): Promise<void> {
     if (this.isAlone) {
       await this.use(() => whileWriting(work));

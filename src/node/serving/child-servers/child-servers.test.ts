@@ -1,6 +1,5 @@
 /** A node and its chunk servers in one process, for the cases that the command line cannot ask for. */
 import { afterEach, expect, test } from "bun:test";
-import { EventEmitter } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describeCertificate, issueNode } from "#common/pki/certificates.ts";
@@ -9,21 +8,8 @@ import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { freePortRange } from "#test/support/free-port.ts";
-import type { Channel } from "./channel.ts";
-import { ChildServer } from "./child-server.ts";
 import type { StartedServer } from "./supervised-server.ts";
-
-function startHere(): StartedServer {
-  const inboxes = new EventEmitter();
-  const end = (own: string, other: string): Channel => ({
-    send: (message) => void setImmediate((clone) => inboxes.emit(other, clone), structuredClone(message)),
-    subscribe: (onMessage) => void inboxes.on(own, onMessage),
-  });
-  const channel = end("node", "server");
-  const server = new ChildServer(tcpTls, end("server", "node"));
-  const exited = Promise.withResolvers<string>();
-  return { pid: process.pid, channel, exited: exited.promise, kill: () => void server.stop().then(() => exited.resolve("was killed")) };
-}
+import { startHere } from "./testing/start-here.ts";
 
 let node: TestNode;
 afterEach(() => node.stop());
@@ -35,7 +21,7 @@ test("[SERVER-4] a default server whose port is taken uses another", async () =>
   const client = await node.client("acme");
   await until(() => node.node.member.nodes.chunkServers.length === 2);
   const [moved, kept] = (await client.call("chunkServers", {})).response.servers;
-  expect(kept).toEqual({ address: `:${first + 1}`, takesUploads: false });
+  expect(kept).toEqual({ address: `:${first + 1}`, takesUploads: true });
   expect(moved?.address).not.toBe(`:${first}`);
   expect((await node.client("acme", { addrs: [`127.0.0.1${moved?.address}`], role: "chunks" })).connected).toBe(true);
 });

@@ -5,6 +5,7 @@
 import type { GrantScope } from "#common/pki/grant-scope.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { GrantValidity } from "#node/access/grant.ts";
+import type { WriteTurn } from "#node/chunks/chunk-store.ts";
 import type { Referral } from "#node/space/held-allowance.ts";
 
 export interface GrantFacts extends GrantValidity {
@@ -46,6 +47,8 @@ export interface Admission {
   readonly isReferenced: boolean;
   /** The upload must be refused if the store has no conditional writes. */
   readonly needsExclusiveCreate: boolean;
+  /** Present for a single node's own disk: see disk-turns.ts. */
+  readonly turn?: WriteTurn;
 }
 
 export interface UploadResult {

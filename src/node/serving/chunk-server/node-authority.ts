@@ -29,6 +29,7 @@ import type { RenewalParts } from "#node/space/renew-allowance.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
 import { ChunkLookups } from "./chunk-lookups.ts";
+import { beginTurn, type RunningTurn } from "./disk-turns.ts";
 import { NodeAllowances } from "./node-allowances.ts";
 
 /** A child whose parent is frozen stops serving after this time. */
@@ -57,6 +58,8 @@ interface OpenUpload extends Upload {
   readonly revision: number;
   /** null: no quota applies. */
   readonly allowance: HeldAllowance | null;
+  /** null: the store needs no turns. */
+  readonly running: RunningTurn | null;
 }
 
 /** The uploads of one chunk server, by ticket. */
@@ -216,9 +219,16 @@ export class NodeAuthority {
       if (isLimited && allowance === null) return NO_OWNER;
       const referral = (await allowance?.admit(chargeOf(upload))) ?? null;
       if (referral !== null) return referral;
+      // The turn comes last, because the renewal of an allowance may wait for a chunk's lock.
+      const running = await beginTurn(this.#owned(tenant), this.#parts.sessions, client, upload);
+      if (running !== null && "reason" in running) {
+        allowance?.finish(chargeOf(upload), null);
+        return running;
+      }
       const ticket = ++this.#lastTicket;
-      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.member.ledgers.revision, allowance });
+      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.member.ledgers.revision, allowance, running });
       if (open.isClosed) this.#finish({ ticket, outcome: "failed" }, open);
+      if (running !== null) return { ticket, nameNumber: 0, isReferenced, needsExclusiveCreate: false, turn: running.turn };
       return { ticket, nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0, isReferenced, needsExclusiveCreate };
     };
     return await Promise.all(uploads.map(admitOne));
@@ -234,7 +244,8 @@ export class NodeAuthority {
     const upload = open.byTicket.get(ticket);
     if (upload === undefined) return NO_RECEIPT;
     open.byTicket.delete(ticket);
-    const { tenant, session, id, revision, bytes, allowance } = upload;
+    const { tenant, session, id, revision, bytes, allowance, running } = upload;
+    running?.end(outcome);
     const stored = { revision, bytes, existed: outcome === "existed" };
     const receipt = outcome === "failed" ? NO_RECEIPT : this.#parts.receipts.give(tenant, id, stored);
     allowance?.finish(chargeOf(upload), outcome === "created" ? { session, id: id.slice(), receipt } : null);
