@@ -61,6 +61,7 @@ export const FEATURES: FeatureTable = {
   "recovery-progress": { ops: [], since: "0.8.0", description: "counting the mounts that are back after a failover" },
   reclaims: { ops: [], since: "0.8.0", description: "telling a reclaim of leases from a change" },
   "client-loads": { ops: ["trafficGather", "trafficReport", "clientPage"], since: "0.8.0", description: "listing the load of its clients" },
+  "wait-causes": { ops: ["waitCauses"], since: "0.8.0", description: "telling whom a call waits for" },
   "list-filters": { ops: [], since: "0.7.0", description: "listing selected entries and snapshots" },
   "stop-notice": { ops: ["stopping"], since: "0.5.0", description: "syncing before the node stops" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },

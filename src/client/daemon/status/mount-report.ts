@@ -12,6 +12,7 @@ import { withTimeout } from "#common/async/timeout.ts";
 import { messageOf } from "#common/message-of.ts";
 import { ownRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
+import { type BlockedMount, blockedCalls } from "./blocked-calls.ts";
 import { healthOf, lockoutOf } from "./mount-health.ts";
 
 /** The root's attributes and each mounted snapshot take one round trip at most. Commands wait 10 s for the report. */
@@ -20,7 +21,7 @@ const DELETED = "the mounted directory or its namespace was deleted: unmount it"
 const SNAPSHOT_DELETED = "the mounted snapshot was deleted, so only cached files can be read: unmount it";
 
 export interface ReportedMount {
-  readonly opened: Pick<OpenedFilesystem, "filesystem" | "client" | "volumes">;
+  readonly opened: BlockedMount & Pick<OpenedFilesystem, "volumes">;
   readonly allowOther: boolean;
   readonly stats: () => CacheStats;
   readonly activity: () => MountActivity;
@@ -31,10 +32,14 @@ export async function reportOf({ opened, allowOther, stats, activity }: Reported
   const isAdministrator = uid === 0 || uid === process.getuid?.();
   // The kernel forwards this one request of any user.
   if (!isAdministrator && !allowOther) throw new FsError("EACCES");
-  const rootFailure = stats().node.connected ? await probeRoot(opened) : null;
+  const [blocked, rootFailure] = await Promise.all([
+    blockedCalls(opened, isAdministrator ? null : uid),
+    stats().node.connected ? probeRoot(opened) : null,
+  ]);
   const [cache, now] = [stats(), activity()];
   return {
     ...healthOf(cache, now),
+    ...blocked,
     // An outage that the probe has found is among the problems.
     unserved: cache.node.connected ? rootFailure : null,
     lostSince: cache.node.lostSince,

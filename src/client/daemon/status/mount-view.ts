@@ -6,14 +6,14 @@ import { ControlError } from "#client/control/control.ts";
 import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "#client/control/mount-view.ts";
 import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
 import { storedShape } from "#client/fs/file/stored-shape.ts";
-import type { Filesystem } from "#client/fs/filesystem.ts";
-import { pathsOf } from "#client/fs/names/paths-of.ts";
 import { FsError, isStale } from "#client/fs/posix/errno.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import type { Volume } from "#client/fs/volume.ts";
 import type { RequestWatch } from "#client/fuse/loop/request-watch.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { blockedCalls } from "./blocked-calls.ts";
+import { locate, pathsIn } from "./mount-paths.ts";
 import { watchRequests } from "./profiler.ts";
 
 /** Rows in each table of a profile. */
@@ -24,7 +24,7 @@ const NODE_TIMEOUT_MS = 3_000;
 /** `kiseki quota` waits this long for the count of a large trash, which then continues for the next call. */
 const TRASH_TIMEOUT_MS = 5_000;
 
-export interface ViewedMount extends Pick<OpenedFilesystem, "client" | "filesystem" | "writer" | "volumes"> {
+export interface ViewedMount extends Pick<OpenedFilesystem, "client" | "filesystem" | "writer" | "volumes" | "locks"> {
   readonly identity: Pick<MountActivity, "version" | "pid" | "mountpoint" | "tenant" | "startedAt">;
   readonly watch: RequestWatch;
 }
@@ -110,35 +110,12 @@ async function profile(mount: ViewedMount, ms: number): Promise<Profile> {
     operations: first([...operations].map(([operation, row]) => ({ operation, ...row }))),
     processes: first([...processes].map(([pid, row]) => ({ pid, ...row }))),
     files: top.map((row) => ({ ...row, path: paths.get(row.ino) ?? null })),
+    ...(await blockedCalls(mount, null)),
   };
 }
 
 function first<R extends ProfileRow>(rows: R[]): R[] {
   return rows.toSorted((a, b) => b.seconds - a.seconds).slice(0, PROFILE_ROWS_MAX);
-}
-
-/** Maps the mount's inode numbers to paths below the mountpoint. */
-async function pathsIn({ client, filesystem }: ViewedMount, inos: readonly number[]): Promise<Map<number, string>> {
-  const wanted = new Map<Volume, Set<number>>();
-  for (const ino of inos) {
-    const at = locate(filesystem, ino);
-    if (at !== null) wanted.set(at.volume, (wanted.get(at.volume) ?? new Set()).add(at.number));
-  }
-  const paths = new Map<number, string>();
-  for (const [{ namespace, name }, numbers] of wanted) {
-    const above = namespace.index === 0 || namespace.topIno === filesystem.rootIno ? "/" : `/${client.names.nameOf(name)}/`;
-    for (const [number, path] of await pathsOf(namespace, numbers)) paths.set(namespace.mountIno(number), above + path);
-  }
-  return paths;
-}
-
-function locate(filesystem: Filesystem, ino: number): { readonly volume: Volume; readonly number: number } | null {
-  try {
-    return filesystem.locate(ino);
-  } catch (error) {
-    if (error instanceof FsError) return null;
-    throw error;
-  }
 }
 
 export async function fileInfo({ client, filesystem }: Pick<ViewedMount, "client" | "filesystem">, ino: number): Promise<FileInfo> {

@@ -1,7 +1,7 @@
-/** The load that each client causes. ../model/client-loads.ts turns these totals into rates. */
+/** The load that each client causes, and whom it waits for. ../model/client-loads.ts turns the totals into rates. */
 import { count, flag, inline, list, nullable, operation, struct, type TypeOf } from "../codec/fields.ts";
 import { MEMBERS_MAX } from "../limits.ts";
-import { address, inode, namespaceName, sessionId, shortText } from "./common.ts";
+import { address, inode, namespace, namespaceName, sessionId, shortText } from "./common.ts";
 import { clientInfo, hostName } from "./session.ts";
 
 /** A page of this many clients takes the node's thread for about a millisecond. */
@@ -46,7 +46,12 @@ const carried = struct({
 /** The requests that a process has served for a session which it does not have. */
 export type CarriedTraffic = TypeOf<typeof carried>;
 
+/** `holder` is null for a grant. `ino` is 0 if a recall is not of one inode, and for a grant too. */
+const blockers = list(struct({ ns: namespace, ino: count, holder: nullable(holder) }), LISTED_WAITS_MAX);
+
 export const CLIENT_OPS = {
+  /** The locks that this session waits for, and the recalls that other sessions are slow to acknowledge in these namespaces. */
+  waitCauses: operation(76, { namespaces: list(namespace, ITEMIZED_NAMESPACES_MAX) }, { locks: blockers, recalls: blockers }),
   /** Makes all chunk servers report their traffic now. `nodes` are the other live nodes. A node that asks reaches only the asked node's servers. */
   trafficGather: operation(73, {}, { nodes: list(address, MEMBERS_MAX) }),
   /** From another node to the owner of the sessions. */
