@@ -57,7 +57,8 @@ async function totals(): Promise<number[]> {
 }
 
 test.each([
-  [500, 4 * KIB],
+  [100, 200],
+  [100, 4 * KIB],
   [24, MIB],
 ])("[LOAD-1] %d files of %d bytes count for their client and their namespace", async (files, bytes) => {
   const before = await totals();

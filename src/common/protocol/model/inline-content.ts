@@ -2,7 +2,11 @@
 import type { FileRecords, InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "../messages.ts";
 import { isRegionKey } from "./record-keys.ts";
 
-const ofRecord = (record: StoredRecord | null | undefined): number => record?.value.length ?? 0;
+/** The encryption, header and one extent of a region record (docs/internals/FORMATS.md). They would inflate the count of tiny files. */
+const FRAMING_BYTES = 73;
+
+const ofRecord = (record: Pick<StoredRecord, "value"> | null | undefined): number =>
+  Math.max(0, (record?.value.length ?? 0) - FRAMING_BYTES);
 const ofInode = (inode: InodeBundle | null | undefined): number => ofRecord(inode?.region0);
 const ofFile = (file: FileRecords | undefined): number => ofInode(file?.inode) + ofRecord(file?.region?.record);
 
@@ -25,5 +29,5 @@ export function inlineBytesOfResponse<O extends OpName>(op: O, request: RequestO
 
 export function inlineBytesOfRequest<O extends OpName>(op: O, request: RequestOf<O>): number {
   if (op !== "commit") return 0;
-  return (request as RequestOf<"commit">).delta.puts.reduce((sum, { key, value }) => sum + (isRegionKey(key) ? value.length : 0), 0);
+  return (request as RequestOf<"commit">).delta.puts.reduce((sum, put) => sum + (isRegionKey(put.key) ? ofRecord(put) : 0), 0);
 }
