@@ -185,6 +185,17 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "tenant shred": { types: ["acme"] },
     },
   },
+  "docs/operate/TROUBLESHOOTING.md": {
+    instructions: {
+      "While the job runs": '. "$REPO/test/docs/jobs.sh" && start_slow_job',
+      "## A job hangs": "start_blocked_job",
+      "## The storage is slow": "start_heavy_job",
+      "## Other problems": "stop_jobs",
+    },
+    commands: {
+      "--watch": { until: "grep -A 1 ^LABEL /run/screen | grep bob:job-18" },
+    },
+  },
   "docs/operate/UPGRADES.md": {
     instructions: {
       "Restart the node, for example": "stop_node && start_node",
