@@ -12,6 +12,8 @@ export interface MountOptions {
   readonly snapshot?: boolean;
   /** kiseki's node restarts too, with an empty chunk cache. */
   readonly coldServer?: boolean;
+  /** An ordinary user mounts kiseki, which uses only the features of Linux 6.8, as on Ubuntu 24.04. It needs `cacheOnDisk`. */
+  readonly asUser?: boolean;
   /** For a peer that must be tuned for each job. */
   readonly access?: Access;
 }

@@ -6,6 +6,10 @@ import { runOk, tempDirectory } from "#test/support/harness.ts";
 /** Only ends a run that hangs. Creating ten million files takes most of an hour. */
 export const STEP_TIMEOUT_MS = 4 * 3_600_000;
 
+/** The id of the user nobody, and the words that run a command as that user. */
+export const USER_ID = 65_534;
+export const AS_USER = ["setpriv", `--reuid=${USER_ID}`, `--regid=${USER_ID}`, "--clear-groups"];
+
 export interface Dataset {
   readonly path: string;
   readonly seed: number;

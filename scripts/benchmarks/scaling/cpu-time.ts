@@ -16,7 +16,19 @@ export function mainThreadMicroseconds(pid: number): number {
 
 /** Exact to the nanosecond, for times below a tick. The time of a thread that exits between two calls is lost. */
 export function livingThreadsMicroseconds(pid: number): number {
-  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + threadMicroseconds(pid, thread), 0);
+  return [...microsecondsByThread(pid).values()].reduce((sum, time) => sum + time, 0);
+}
+
+export function microsecondsByThread(pid: number): Map<string, number> {
+  const times = new Map<string, number>();
+  for (const thread of readdirSync(`/proc/${pid}/task`)) {
+    try {
+      times.set(thread, threadMicroseconds(pid, thread));
+    } catch {
+      // The thread has exited since the listing.
+    }
+  }
+  return times;
 }
 
 function threadMicroseconds(pid: number, thread: string): number {

@@ -7,7 +7,7 @@ import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
 import { DelayRelay } from "#test/support/node/delay-relay.ts";
 import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
-import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
+import { AS_USER, STEP_TIMEOUT_MS, shell, USER_ID } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, memoryDirectory, startDaemon } from "./daemon.ts";
 
 const SNAPSHOT = "bench";
@@ -43,39 +43,54 @@ async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
     for (const name of ["listen", "chunk-cache"]) rmSync(join(data, name), { recursive: true, force: true });
     node = await serve(addr);
   };
-  const filesystem = await mountKiseki(binary, ["--data-addr", relay?.addr ?? addr, "--credentials", credentials], setup, restartCold);
+  const filesystem = await mountKiseki(binary, { addr: relay?.addr ?? addr, credentials }, setup, restartCold);
   return relay === null ? filesystem : { ...filesystem, relay };
+}
+
+/** Gives `home` to the ordinary user, with copies of the binary and the credentials. Returns the arguments of env(1) that run that binary. */
+async function installForUser(binary: string, credentials: string, home: string): Promise<string[]> {
+  await shell(`cp -f "$1" "$3/kiseki"; cp "$2" "$3/t.json"; chown -R ${USER_ID}:${USER_ID} "$3"`, binary, credentials, home);
+  const variables = [`HOME=${home}`, `XDG_RUNTIME_DIR=${home}`, `KISEKI_CREDENTIALS=${home}/t.json`, "KISEKI_DEBUG_KERNEL=6.8"];
+  return [...variables, ...AS_USER, "env", `--chdir=${home}`, join(home, "kiseki")];
 }
 
 async function mountKiseki(
   binary: string,
-  connection: readonly string[],
+  connection: { readonly addr: string; readonly credentials: string },
   setup: Setup,
   restartCold: () => Promise<void>,
 ): Promise<Filesystem> {
   const home = tempDirectory("client-");
   const memory = memoryDirectory();
   const path = join(home, "mnt");
-  const kiseki = (...words: string[]): Promise<string> => runOk(binary, words, { timeoutMs: STEP_TIMEOUT_MS });
+  const forNode = [`KISEKI_DATA_ADDR=${connection.addr}`, `KISEKI_CREDENTIALS=${connection.credentials}`];
+  let command = [binary];
+  const kiseki = (...words: string[]): Promise<string> => runOk("env", [...forNode, ...command, ...words], { timeoutMs: STEP_TIMEOUT_MS });
   mkdirSync(path);
 
   let cacheDir = "";
   let hasSnapshot = false;
-  const remount = async ({ cacheOnDisk = false, snapshot = false, coldServer = false }: MountOptions = {}): Promise<void> => {
+  const remount = async ({
+    cacheOnDisk = false,
+    snapshot = false,
+    coldServer = false,
+    asUser = false,
+  }: MountOptions = {}): Promise<void> => {
     if (snapshot && !hasSnapshot) await kiseki("snapshot", "create", path, SNAPSHOT);
     hasSnapshot ||= snapshot;
     if (isMounted(path)) await kiseki("umount", path);
     if (coldServer) await restartCold();
+    command = asUser ? await installForUser(binary, connection.credentials, home) : [binary];
     // After the node's start, so that the mount ends before it.
     detachAtEnd(path, () => kiseki("umount", path));
     cacheDir = join(cacheOnDisk ? home : memory, "cache");
     const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
-    await kiseki("mount", path, ...connection, "--log-file", join(home, "mount.log"), "-o", options.join());
+    await kiseki("mount", path, "--log-file", join(home, "mount.log"), "-o", options.join());
   };
   const stage = async (name: string): Promise<void> => void (await kiseki("stage", "--dataset", `/${name}`, "--cache-dir", cacheDir));
   const pid = async (): Promise<number> => Number(/"pid":\s*(\d+)/.exec(await kiseki("cache", "stats", "--json", path))?.[1]);
   const importTree = (source: string, name: string): Promise<number> =>
-    shell('"$@"', binary, "sync", source, `kiseki://default/${name}`, ...connection);
+    shell('env "$@"', ...forNode, binary, "sync", source, `kiseki://default/${name}`);
   await remount();
   const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup, restartCold);
   return { path, remount, another, stage, pid, ...(setup.syncs === true ? { importTree } : {}) };

@@ -1,10 +1,11 @@
-/** The CPU time of a mount's main thread, which limits it on a machine with many cores, and that of all its threads. */
+/** The CPU time of a mount's busiest thread, which limits it on a machine with many cores, of its main thread, and of all its threads. */
 import { join } from "node:path";
+import { maxOf } from "#common/arrays.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { peakMemoryMib } from "../harness/machine.ts";
 import { type Round, type Row, rowsOf, type Scenario, type Subject, type Table } from "../harness/scenario.ts";
-import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
-import { cpuMicroseconds, mainThreadMicroseconds } from "../scaling/cpu-time.ts";
+import { AS_USER, type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
+import { cpuMicroseconds, mainThreadMicroseconds, microsecondsByThread } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 
 const withWorkers = (count: number): Subject => kisekiSubject(`${count} workers`, { mount: [`transfer_workers=${count}`] });
@@ -22,15 +23,20 @@ type Sample = keyof typeof SAMPLES;
 const STREAM_MIB = 512;
 
 function rowsFor(unit: string, ...workloads: string[]): Row[] {
-  return workloads.flatMap((name) => [...rowsOf(unit, `cpu-${name}-main`, `cpu-${name}-all`), ...rowsOf("MiB", `cpu-${name}-memory`)]);
+  return workloads.flatMap((name) => [
+    ...rowsOf(unit, `cpu-${name}-busiest`, `cpu-${name}-main`, `cpu-${name}-all`),
+    ...rowsOf("MiB", `cpu-${name}-memory`),
+  ]);
 }
 
 /** `count`: the files or MiB that `work` moves. */
 async function measure({ filesystem, record }: Round, name: string, count: number, work: () => Promise<unknown>): Promise<void> {
   const pid = await filesystem.pid?.();
   if (pid === undefined) throw new Error("only kiseki's CPU time can be measured");
-  const [main, all] = [mainThreadMicroseconds(pid), cpuMicroseconds(pid)];
+  const [threads, main, all] = [microsecondsByThread(pid), mainThreadMicroseconds(pid), cpuMicroseconds(pid)];
   await work();
+  const spent = Array.from(microsecondsByThread(pid), ([thread, time]) => time - (threads.get(thread) ?? 0));
+  record(`cpu-${name}-busiest`, maxOf(spent) / count);
   record(`cpu-${name}-main`, (mainThreadMicroseconds(pid) - main) / count);
   record(`cpu-${name}-all`, (cpuMicroseconds(pid) - all) / count);
   record(`cpu-${name}-memory`, peakMemoryMib(pid));
@@ -55,6 +61,35 @@ function epochs(sample: Sample): Scenario {
       await measure(round, `${sample}-staging`, dataset.files, async () => await filesystem.stage?.(sample));
       await measure(round, `${sample}-staged`, dataset.files, epoch);
       await filesystem.remount({ snapshot: true });
+    },
+  };
+}
+
+/** A data loader with an index of its files. Python's open() also asks each file whether it is a terminal. */
+const PYTHON_EPOCH = `
+import multiprocessing, random, sys
+top, (files, per_directory, size) = sys.argv[1], map(int, sys.argv[2:])
+def read(i):
+    with open(f"{top}/d{i // per_directory}/f{i}", "rb") as file:
+        assert len(file.read()) == size
+multiprocessing.get_context("fork").Pool(${PROCESSES}).map(read, random.Random(0).sample(range(files), files))
+`;
+
+/** The usual job: without root there is no lister and little read-ahead, and an older kernel sends every open and close. */
+function userEpochs(sample: Sample): Scenario {
+  return {
+    ...epochs(sample),
+    rows: rowsFor("us/file", `user-${sample}-cold`, `user-${sample}-staged`),
+    subjects: [LARGE_DEFAULT],
+    async round(round) {
+      const { filesystem } = round;
+      const { path, files, filesPerDirectory, fileBytes } = datasetOf(round, sample);
+      const words = ["/usr/bin/python3", "-I", "-c", PYTHON_EPOCH, path, ...[files, filesPerDirectory, fileBytes].map(String)];
+      for (const state of ["cold", "staged"]) {
+        await filesystem.remount({ snapshot: true, cacheOnDisk: true, asUser: true });
+        if (state === "staged") await filesystem.stage?.(sample);
+        await measure(round, `user-${sample}-${state}`, files, () => shell('"$@"', ...AS_USER, ...words));
+      }
     },
   };
 }
@@ -89,5 +124,11 @@ const stream: Scenario = {
 export const MOUNT_CPU: Table = {
   name: "mount-cpu",
   subjects: [MEASURED, LARGE_DEFAULT],
-  scenarios: [epochs("110k"), ...[epochs("6k"), epochs("323k"), create, stream].map((scenario) => ({ ...scenario, subjects: [MEASURED] }))],
+  scenarios: [
+    userEpochs("110k"),
+    userEpochs("323k"),
+    userEpochs("6k"),
+    epochs("110k"),
+    ...[epochs("6k"), epochs("323k"), create, stream].map((scenario) => ({ ...scenario, subjects: [MEASURED] })),
+  ],
 };
