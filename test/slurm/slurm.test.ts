@@ -8,7 +8,7 @@ import { cleanUp, run } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
 
-const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
+const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", TRAINING_JOB = "", MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
 const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", MAP_ACCOUNTS = "", MAP_GRANTS = "", ...UNTESTED] = LATER;
 const SUBMIT_STAGED = "sbatch --comment kiseki:/train,/models/base job.sh";
 const SUBMIT_MOUNTED = "sbatch --comment 'kiseki-mount kiseki:/train' mounted.sh";
@@ -27,7 +27,7 @@ if mode == "wait":
     open("started-" + job, "w").close()
     signal.sigwait([signal.SIGTERM])
     time.sleep(2)
-checkpoint = open(data + "/checkpoint-" + job, "ab", 0)
+checkpoint = open(sys.argv[-1] + "/checkpoint-" + job, "ab", 0)
 checkpoint.write(b"saved;")
 if mode == "hold":
     fcntl.flock(checkpoint, fcntl.LOCK_EX)
@@ -67,7 +67,7 @@ beforeAll(async () => {
   await configure();
   await slurm.ok(`${CONNECTION} kiseki mount /mnt/observer -o meta_ttl_ms=0; cd /mnt/observer; chmod 777 .
     mkdir -p train models/base; head -c 3000000 /dev/urandom > train/large; echo small > models/base/small; sync .`);
-  const files = { train: TRAIN, "job.sh": JOB, "srun-job.sh": SRUN_JOB, "mounted.sh": MOUNTED_JOB };
+  const files = { train: TRAIN, "job.sh": JOB, "srun-job.sh": SRUN_JOB, "training.sh": TRAINING_JOB, "mounted.sh": MOUNTED_JOB };
   for (const [name, text] of Object.entries(files)) await slurm.ok(`install -m 755 /dev/stdin ~jobuser/${name}`, text);
 });
 afterAll(cleanUp);
@@ -187,6 +187,15 @@ test("a mistyped dataset never drains the node: the job is told, and starts or f
   expect(refused.state).toBe("FAILED");
   expect(refused.output).toMatch(/^kiseki: \/trian: no such file.*\nkiseki: job \d+ cannot start without staged data\n/);
   expect(refused.output).not.toMatch(/^ran/m);
+});
+
+test("a cancelled training job on a snapshot stores its last checkpoint through its second mount", async () => {
+  await slurm.ok("kiseki snapshot create /mnt/observer training");
+  const job = await slurm.submit("MODE=wait sbatch --comment 'kiseki:/train kiseki-snapshot:training' training.sh");
+  await started(job);
+  await slurm.ok(`scancel ${job}`);
+  await slurm.ended(job);
+  expect(await checkpointOf(job)).toBe("saved;");
 });
 
 test("[STAGE-9] a job that names a snapshot stages and mounts it", async () => {
