@@ -232,7 +232,7 @@ test("[CRASH-1] applications notice no live upgrade, wipe or crash, with reader 
     await replace();
     await untilReadersServe(mount);
     await wipe();
-    expect(readersOf(mount).size).toBe(0);
+    await until(() => readersOf(mount).size === 0, "all threads to exit");
     await stage(poolOf(mount), "/whole");
     await untilReadersServe(mount);
     for (const disturb of [crash, replace, wipe, crash]) {

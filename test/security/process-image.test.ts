@@ -9,8 +9,9 @@ import { BLOCK_BYTES, MIB } from "#common/protocol/limits.ts";
 import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { countInImage } from "../support/mount/process-image.ts";
+import { bytesByReaders, readersOf } from "../support/mount/readers.ts";
 
 afterAll(cleanUp);
 
@@ -102,4 +103,26 @@ test("[HOST-5] a mount's memory never holds the KEK, holds no chunk content afte
   expect(after.content).toBeLessThanOrEqual(CONTENT_MAX);
   expect(after.small).toBeLessThan(SMALL_MAX);
   expect(after).toMatchObject({ kek: 0, kekText: 0, dataKey: 0 });
+});
+
+test("[HOST-5] a shred ends the reader threads of a snapshot mount, which leave no content and no data key", async () => {
+  const tenant = "readers";
+  const [content, small] = [randomBytes(MARKER_BYTES), randomBytes(MARKER_BYTES)];
+  await using live = await TestMount.mount(node, { tenant });
+  await runOk("python3", ["-c", WORK, live.path, content.toString("hex"), small.toString("hex")]);
+  await runOk("sh", ["-ec", 'cd "$0"; mkdir set; head -c 8M large | split -b 400K - set/; cp small set', live.path]);
+  await runOk(KISEKI, ["snapshot", "create", live.path, "v1"]);
+  const needles = { content, small, dataKey: await dataKey(await node.credentials(tenant)) };
+  await using mount = await TestMount.mount(node, { tenant, args: ["-o", "snapshot=v1,reader_threads=4"] });
+  await runOk(KISEKI, ["stage", join(mount.path, "set")]);
+  const loop = 'cd "$0/set"; while :; do for file in *; do dd if=$file of=/dev/null bs=1M iflag=direct status=none; done; done';
+  const reading = run("sh", ["-ec", loop, mount.path]);
+  await until(() => bytesByReaders(mount) > 16 * MIB, "replies of reader threads");
+  await runOk(KISEKI, ["tenant", "shred", tenant, "--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--yes"]);
+  expect((await reading).stderr).toContain("Key has been revoked");
+  await until(() => mount.log().includes("the caches are wiped") && readersOf(mount).size === 0, "the wipe");
+  const after = image(mount, needles);
+  expect(after.content).toBeLessThanOrEqual(CONTENT_MAX);
+  expect(after.small).toBeLessThan(SMALL_MAX);
+  expect(after.dataKey).toBe(0);
 });

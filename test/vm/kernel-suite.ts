@@ -12,8 +12,9 @@ import { MIXED, MIXED_DRIVER, MIXED_QUOTA } from "../random/mixed-operations.ts"
 import { MountsModel } from "../random/mounts-model.ts";
 import { anyOperation, anyOperationViaMounts, SETUP } from "../random/operations.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { controlOf, poolOf } from "../support/mount/staging.ts";
+import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { duringEpochs, untilReadersServe } from "../support/mount/readers.ts";
+import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 import { Locker } from "../support/posix/locker.ts";
 
 const REPO = join(import.meta.dir, "../..");
@@ -170,6 +171,29 @@ test("a staged dataset stays a snapshot until it is released", async () => {
   expect(await bash("seq 300000 | cmp - dataset/large; cat dataset/small")).toBe("old\n");
   await runOk(KISEKI, ["stage", "--release", "/dataset", "--cache-dir", a.cacheDir]);
   expect(await bash("cat dataset/small")).toBe("new\n");
+});
+
+test("[STAGE-11] reader threads serve a snapshot through a live upgrade and a wipe, and no call hangs after a crash", async () => {
+  const original = tempDirectory("pictures-");
+  await bash(`seq 100000 | split -b 110000 - ${original}/; cp -r ${original} pictures`);
+  await runOk(KISEKI, ["snapshot", "create", a.path, "pictures"]);
+  await using mount = await TestMount.mount(node, { args: ["-o", "snapshot=pictures,reader_threads=2"] });
+  const copy = join(mount.path, "pictures");
+  await stage(poolOf(mount), "/pictures");
+  const upgradeAndWipe = async (): Promise<void> => {
+    await untilReadersServe(mount);
+    await runOk(KISEKI, ["mount", "--replace", mount.path]);
+    await untilReadersServe(mount);
+    await controlOf(poolOf(mount)).wipe();
+  };
+  // Under emulation, sharing the CPU equally with the epochs would take minutes.
+  await duringEpochs(original, copy, upgradeAndWipe, "--nice");
+  await stage(poolOf(mount), "/pictures");
+  const crash = (): Promise<unknown> => untilReadersServe(mount).then(() => process.kill(mount.pid, "SIGKILL"));
+  await duringEpochs(original, copy, crash, "--nice", ...(isKernelBefore(6, 9) ? ["--tolerate-eio"] : []));
+  await mount.unmount();
+  // The snapshot would count against the quota of a later test.
+  await runOk(KISEKI, ["snapshot", "delete", a.path, "pictures"]);
 });
 
 /** Runs `disturb` while a write is buffered and workload.py runs on mount a. Returns how many of its calls failed. */

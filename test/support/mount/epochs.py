@@ -7,6 +7,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 original, copy, threads, stop, *options = sys.argv[1:]
+if "--nice" in options:
+    os.nice(19)
 
 
 def compare(name: str) -> None:

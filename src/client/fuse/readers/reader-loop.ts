@@ -33,13 +33,16 @@ const CIPHERS_BEFORE_COLLECTING = 1_024;
 export interface ReaderFiles {
   lookup(directory: number, name: Name): Attr | null;
   /** The result is valid until the next call. */
-  read(ino: number, offset: number, size: number): (ReadResult & { readonly blocks: number }) | null;
+  read(ino: number, offset: number, size: number): ReadResult | null;
+  /** The number of blocks that the last read() has taken from the pool's data files. */
+  readonly blocks: number;
 }
 
 export class ReaderLoop implements Disposable {
   readonly #link: ReaderLink;
   readonly #files: ReaderFiles;
   readonly #request = new RequestReader();
+  readonly #requestStart = this.#request.data(0, SLOT_REQUEST_BYTES);
   readonly #writer: ReplyWriter;
   readonly #replies: Replies;
   readonly #slot: RequestSlot;
@@ -101,7 +104,7 @@ export class ReaderLoop implements Disposable {
   #collectGarbage(): void {
     if (this.#ciphers < CIPHERS_BEFORE_COLLECTING) return;
     this.#ciphers = 0;
-    Bun.gc(true);
+    Bun.gc(false);
   }
 
   #handle(length: number): void {
@@ -149,8 +152,8 @@ export class ReaderLoop implements Disposable {
     try {
       if (!this.#slot.withdraw()) return true;
       if (result === null || this.#duty === Duty.ended) return false;
-      this.#ciphers += result.blocks;
-      this.#count("read", bytesOf(result), result.blocks);
+      this.#ciphers += this.#files.blocks;
+      this.#count("read", bytesOf(result), this.#files.blocks);
       return isAccepted(this.#writer.pieces(request, result.pieces));
     } finally {
       result?.release?.();
@@ -169,7 +172,7 @@ export class ReaderLoop implements Disposable {
 
   /** Offers the request to the main thread while `work` may wait for the disk. The caller must withdraw it. */
   #usePool<T>(work: () => T | null): T | null {
-    this.#slot.offer(this.#request.data(0, this.#request.length));
+    this.#slot.offer(this.#requestStart);
     this.#ciphers++;
     try {
       return work();

@@ -7,12 +7,13 @@ declare const self: Worker;
 self.onmessage = ({ data: [link, disk] }: MessageEvent<[ReaderLink, Int32Array]>): void => {
   self.onmessage = null;
   using loop = new ReaderLoop(link, {
+    blocks: 1,
     lookup: () => null,
     read(ino) {
       if (ino === 4) process.exit(1);
       if (ino === 5) Atomics.wait(disk, 0, Atomics.add(disk, 0, 1) + 1);
       if (ino === 6) throw new Error("corrupt");
-      return { pieces: [Uint8Array.of(ino)], blocks: 1 };
+      return { pieces: [Uint8Array.of(ino)] };
     },
   });
   loop.run();
