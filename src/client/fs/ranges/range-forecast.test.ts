@@ -6,8 +6,8 @@ import { RangeForecast } from "./range-forecast.ts";
 type Write = ByteRange & { rank?: number };
 
 /** The ranges of each request, if the node grants them all. */
-function requestsFor(writes: readonly Write[]): ByteRange[][] {
-  const [forecast, held] = [new RangeForecast(), new RangeSet()];
+function requestsFor(writes: readonly Write[], page = 4_096): ByteRange[][] {
+  const [forecast, held] = [new RangeForecast(page), new RangeSet()];
   return writes.flatMap(({ rank = 0, ...range }) => {
     const requests = held.covers(range) ? [] : [[range, ...forecast.ahead(`${rank}`, range, true, held)]];
     for (const granted of requests.flat()) held.add(granted);
@@ -17,8 +17,8 @@ function requestsFor(writes: readonly Write[]): ByteRange[][] {
 }
 
 /** As the kernel splits a write. */
-function partsOf(rank: number, start: number, bytes: number): Write[] {
-  const [split, end] = [Math.min(Math.ceil(start / 4_096) * 4_096, start + bytes), start + bytes];
+function partsOf(rank: number, start: number, bytes: number, page = 4_096): Write[] {
+  const [split, end] = [Math.min(Math.ceil(start / page) * page, start + bytes), start + bytes];
   return [
     { rank, start, end: split },
     { rank, start: split, end },
@@ -44,7 +44,7 @@ test.each([
   const oneByOne = ranks.flatMap((rank) => upTo(records).flatMap((i) => recordOf(rank, i)));
   expect(requestsFor(together).length).toBeLessThanOrEqual(requestsMax);
   expect(requestsFor(oneByOne).length).toBeLessThanOrEqual(2 * requestsMax);
-  for (const { start, end } of [together, oneByOne].flatMap(requestsFor).flat())
+  for (const { start, end } of [together, oneByOne].flatMap((writes) => requestsFor(writes)).flat())
     for (let record = Math.floor(start / recordBytes); record * recordBytes < end; record++) expect(ranks).toContain(record % 64);
 });
 
@@ -52,4 +52,15 @@ test("a random writer asks for its area only in parts that the node grants whole
   const requests = requestsFor(upTo(200).map((i) => rangeAt(((i * i * 7_919) % 1_009) * 8_192, 4_096)));
   expect(requests.length).toBeWithin(4, 8);
   for (const [access, ...ahead] of requests) expect(ahead.filter((range) => overlap(range, access))).toEqual([]);
+});
+
+test("with pages of 64 KiB, the two parts of a split write are not taken for a stream", () => {
+  const parts = partsOf(0, 4_096, 65_536, 65_536);
+  expect(parts).toHaveLength(2);
+  const reachOf = (page: number) =>
+    requestsFor(parts, page)
+      .flat()
+      .reduce((reach, { end }) => Math.max(reach, end), 0);
+  expect(reachOf(65_536)).toBe(parts[1].end);
+  expect(reachOf(4_096)).toBeGreaterThan(parts[1].end);
 });
