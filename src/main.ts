@@ -3,10 +3,12 @@
 import { basename } from "node:path";
 import { commandTable } from "#cli/commands.ts";
 import { run } from "#cli/program.ts";
+import { requireFfi } from "#cli/require-ffi.ts";
 import { guardWorkingDirectory } from "#common/process/lifecycle/working-directory.ts";
 import { nameProcess } from "#ffi/libc/process-name.ts";
 import { forbidDumps } from "#ffi/libc/protect.ts";
 
+requireFfi();
 // Most commands hold keys, so disable core dumps where that is permitted. kiseki run holds none, and its command would inherit the limit.
 if (process.argv[2] !== "run") forbidDumps();
 // A process that was started through /proc/self would otherwise be called "exe", or have a number for its name.

@@ -69,7 +69,7 @@ test("an explicit cache_l2_max stays, with a warning; doctor shows the default, 
   const { stdout, stderr } = await runJob(job, '"$0" cache stats --json .', "--cache-l2-max", "1G");
   expect(JSON.parse(stdout).l2.maxBytes).toBe(2 ** 30);
   expect(stderr).toContain("is on tmpfs, and cache_l2_max=1G does not fit the cgroup's memory limit of 512M");
-  const diagnosis = /^cache directory could be better: .* on tmpfs, the cache takes memory; .* at most 26(\.0)? MiB$/m;
+  const diagnosis = /^cache directory could be better: .* on tmpfs, the cache takes memory; .* at most 63(\.0)? MiB$/m;
   expect((await inJob(job, "doctor", "--cache-dir", cacheDir)).stdout).toMatch(diagnosis);
   const overlay = `mount -t tmpfs none "$1"; cd "$1"; mkdir l u w root; mount -t overlay none -o "lowerdir=l,upperdir=$1/u,workdir=$1/w" root`;
   const doctor = ["unshare", "-m", "sh", "-ec", `${overlay}; "$0" doctor --cache-dir root/cache`, KISEKI, tempDirectory("overlay-")];

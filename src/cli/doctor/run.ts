@@ -1,10 +1,13 @@
 /** Implements `kiseki doctor`. */
+
 import { resolve } from "node:path";
 import { failureOf } from "#client/assembly/error-messages.ts";
+import { memoryBudget } from "#client/assembly/memory-budget.ts";
 import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
+import { controlGroupLimits } from "#common/process/system/machine-size.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import {
   allowOther,
@@ -21,6 +24,7 @@ import {
   openFiles,
   requestTimeout,
 } from "./checks.ts";
+import { addressSpace, memory, threads } from "./job-limits.ts";
 import type { DoctorOptions } from "./options.ts";
 import { updatedb } from "./updatedb.ts";
 
@@ -32,6 +36,12 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
   const given = new GivenOptions(optionLayers());
   const cacheDir = options.cacheDir ?? given.require("cache_dir");
   const node = options.dataAddr === undefined ? null : await storageNode({ ...options, dataAddr: options.dataAddr }, given);
+  const sizes = {
+    cacheL1MaxBytes: given.require("cache_l1_max"),
+    hasDefaultL1: given.isDefault("cache_l1_max"),
+    transferWorkers: given.read("transfer_workers"),
+  };
+  const budget = memoryBudget(sizes, controlGroupLimits().memoryBytes);
   const found: Diagnosis[] = [
     fuseDevice(),
     fusermount(),
@@ -40,8 +50,11 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
     requestTimeout(),
     openFiles(),
     lockedMemory(),
+    memory(budget),
+    addressSpace(),
+    threads(),
     clock(),
-    cacheDirectory(resolve(cacheDir), given.require("cache_l1_max")),
+    cacheDirectory(resolve(cacheDir), budget.cacheL1MaxBytes, options.cacheDir === undefined && given.isDefault("cache_dir")),
     cacheEncryption(given.read("cache_encryption"), node?.requiresEncryption ?? null),
     ...helpers(),
     updatedb(),

@@ -5,9 +5,11 @@
  * Errors are told apart by `name`, not by instanceof: importing their classes would load TLS, cryptography and libfuse for `kiseki
  * --version`.
  */
+
 import type { PoolError } from "#client/cache/pool/cache-error.ts";
 import type { MountError } from "#client/fuse/setup/mount-error.ts";
 import { type CommandError, ExitStatus, type Failure } from "#common/process/failure.ts";
+import { limitsBehind } from "#common/process/system/process-limits.ts";
 import type { NodeError, TransportError } from "#common/protocol/errors.ts";
 
 /** Plain words for the error codes in connection errors. */
@@ -18,6 +20,9 @@ const CONNECTION_CODES = new Map([
   ["ENETUNREACH", "network is unreachable"],
   ["ENOTFOUND", "no such host"],
 ]);
+
+/** These errors repeat the words of another process or of the user, so no limit of this process is their cause. */
+const RELAYED_ERRORS = ["CommandError", "ConfigError", "ControlError", "NodeError", "TransportError"];
 
 function transportFailure(error: TransportError): Failure {
   const text = error.message.replace(/\bE[A-Z]{4,}\b/g, (code) => CONNECTION_CODES.get(code) ?? code);
@@ -99,6 +104,8 @@ function systemFailure(error: NodeJS.ErrnoException): Failure {
 /** Describes any error for the user. An empty message means that it was already reported. */
 export function failureOf(error: unknown): Failure {
   if (!(error instanceof Error)) return { exitStatus: ExitStatus.failure, message: `internal error: ${String(error)}` };
+  const limits = RELAYED_ERRORS.includes(error.name) ? null : limitsBehind(error.message);
+  if (limits !== null) return { exitStatus: ExitStatus.failure, message: `${error.message}: ${limits}` };
   switch (error.name) {
     case "CommandError":
       return { exitStatus: (error as CommandError).exitStatus, message: error.message };

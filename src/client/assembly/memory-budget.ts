@@ -22,7 +22,7 @@ const WORKER_BYTES = 19 * MIB;
 
 type Sizes = Pick<ClientConfig, "cacheL1MaxBytes" | "hasDefaultL1" | "transferWorkers">;
 
-interface MemoryBudget {
+export interface MemoryBudget {
   /** The factor for each default that takes memory, from 1/16 to 1. */
   readonly memoryScale: number;
   readonly cacheL1MaxBytes: number;
