@@ -4,7 +4,7 @@
  */
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -148,9 +148,11 @@ test("[CACHE-5] repeated faults disable the disk cache for the session, with one
   await mount.unmount();
 });
 
-test("[CACHE-5] the pool's directory is deleted under the mount", async () => {
+test("[CACHE-5] the pool's directory is moved and deleted under the mount", async () => {
   const { mount, file } = await filledMount();
-  rmSync(poolDirectory(mount), { recursive: true });
+  // The mount restores a deleted pool at any moment, but not a moved one, whose faults it has to count.
+  const moved = `${poolDirectory(mount)}.moved`;
+  renameSync(poolDirectory(mount), moved);
   await expectSameBytes(file, expected);
   await expectSameBytes(file, expected);
   const other = await TestMount.mount(node);
@@ -160,6 +162,11 @@ test("[CACHE-5] the pool's directory is deleted under the mount", async () => {
   await expectSameBytes(join(mount.path, "fresh-folder"), fresh);
   expect((await untilIdle(mount)).l2?.faults.missing).toBeGreaterThan(0);
   expect(logLines(mount, "disk cache: ").length).toBeGreaterThan(0);
+  rmSync(moved, { recursive: true });
+  await expectSameBytes(file, expected);
+  await until(async () => logLines(mount, "it restarts empty").length > 0 && (await l2Stats(mount)).outOfUse === null, "the pool's repair");
+  await fill(mount, file);
+  expect(chunkFiles(mount)).not.toEqual([]);
   await mount.unmount();
 });
 

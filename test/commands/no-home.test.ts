@@ -1,5 +1,7 @@
 /** Commands of a user who has neither an account nor HOME, as in a container with an arbitrary user id. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { runAs } from "../support/posix/users.ts";
 
@@ -23,12 +25,13 @@ test("sync and cat work", async () => {
   expect(await tried(script)).toMatchObject({ status: 0, stdout: "text\n" });
 });
 
-test("a mount in the background asks for a log file", async () => {
-  expect(await tried(`kiseki mount mnt --data-addr ${node.addr} --credentials t.json --cache-dir "$PWD/cache"`)).toEqual({
-    status: 1,
-    stdout: "",
-    stderr: "kiseki: this user has no home directory for the log; set HOME, or give --log-file\n",
-  });
+test("a mount in the background only warns about its log", async () => {
+  const { status, stderr } = await tried(
+    `TMPDIR=$PWD kiseki mount mnt --data-addr 127.0.0.1:${await freePort()} --connect-timeout 1 --credentials t.json`,
+  );
+  expect(stderr).toStartWith("kiseki: warning: this user has no home directory for the log, so ");
+  // It has come as far as the connection.
+  expect(status).toBe(3);
 });
 
 test.each([

@@ -1,4 +1,4 @@
-/** Host configurations that need a kernel of their own: automounters, a changed sysctl, and an old /proc. The scripts are in hosts/. */
+/** Host configurations that need a kernel of their own: automounters, a changed sysctl, cgroup v2, and an old /proc. The scripts are in hosts/. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -38,4 +38,13 @@ test("[PASS-4] with fs.leases-enable=0, a wipe spares a mapped staged file until
 
 test("before Linux 5.14, an ordinary user's idle mount waits for its event loop instead of polling it", async () => {
   expect(await inGuest("5.10", "idle-user.sh")).toEqual(["descriptors: 2"]);
+});
+
+test("[JOB-6] a job of 256 MiB writes more than that, and the OOM killer takes none of its processes", async () => {
+  expect(await inGuest("6.1", "job-memory.sh")).toEqual([
+    "stored: 260 MiB",
+    "L1 after a live upgrade from outside: 36 MiB",
+    "memory limit of 256M",
+    "oom_kill 0",
+  ]);
 });

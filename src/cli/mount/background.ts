@@ -10,14 +10,14 @@ import { withTimeout } from "#common/async/timeout.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
 import { createThreadLogger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
-import { defaultLogFile, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
-import { isMountHeld } from "#common/process/lifecycle/runtime-file.ts";
-import { ignoreStopSignalsWhile, whileServing } from "#common/process/lifecycle/stop-signal.ts";
+import { whileServing } from "#common/process/lifecycle/stop-signal.ts";
 import { startSession } from "#ffi/libc/session.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 import { addToUtab } from "../shared/mounts/utab.ts";
-import { untilStoppedAfterJob } from "./job-signals.ts";
+import { outlastJob } from "./job-signals.ts";
+import { logFileOf } from "./mount-log.ts";
 import { withoutHungPaths } from "./paths/hung-paths.ts";
 import { type MountLaunch, planLaunch } from "./paths/own-paths.ts";
 
@@ -28,12 +28,6 @@ const READY_STAT_TIMEOUT_MS = 60_000;
 export type Started = MountConfig & { readonly replaces: string | null; readonly replacedPid?: number; readonly staysInCgroup: boolean };
 
 type MountProcessConfig = Started & { readonly supervisorSocket: string | null };
-
-/** The log of a background mount. By default each mountpoint has its own: /mnt/data logs to mnt-data.log. @throws CommandError */
-export function logFileOf({ logFile, mountpoint }: MountConfig): string {
-  const isPassed = passedDeviceOf(mountpoint) !== null;
-  return logFile ?? defaultLogFile(isPassed ? "dev-fd" : mountpoint.replace(/^\//, "").replaceAll("/", "-") || "root");
-}
 
 /**
  * Starts the mount process and returns when the mount responds.
@@ -81,12 +75,6 @@ async function confirm(mountpoint: string, logFile: string): Promise<void> {
     );
   });
   if (!isKisekiMount(mountpoint)) throw new CommandError(ExitStatus.failure, `${mountpoint} was unmounted at once; see ${logFile}`);
-}
-
-/** Keeps the signals of a job from ending its mount. `afterJob` is aborted in their place. */
-function outlastJob({ mountpoint }: MountConfig, afterJob: AbortController): void {
-  if (passedDeviceOf(mountpoint) === null) ignoreStopSignalsWhile(() => isMountHeld(mountpoint));
-  else void untilStoppedAfterJob().then(() => afterJob.abort());
 }
 
 /** `kiseki mount-process --again`: resumes a mount whose process has died, from the state that the supervisor passes in. */

@@ -1,6 +1,8 @@
 /** Declares `kiseki mount`, and the hidden commands of the mount process and its supervisor. */
-import type { Command } from "commander";
+
+import { type Command, Option } from "commander";
 import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
+import { ignoreJobSignals, JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import type { MountStart } from "./run.ts";
 
@@ -11,6 +13,7 @@ type MountCommandOptions = LongOptions & {
   all?: boolean;
   joinCgroup: boolean;
   resume?: boolean;
+  heldBy?: number;
 };
 
 export function registerMount(program: Command): void {
@@ -30,6 +33,7 @@ export function registerMount(program: Command): void {
       "--resume",
       "for a holder: supervise a mount whose processes were killed, from its FUSE device and memory in descriptors 3 and 4",
     );
+  command.addOption(new Option("--held-by <pid>").argParser(Number).hideHelp());
   for (const option of MOUNT_OPTIONS) command.addOption(toLongOption(option));
   command.action(async (mountpoint: string | undefined, options: MountCommandOptions) => {
     const asked = { given: givenLongOptions(options), words: options.o ?? [], staysInCgroup: !options.joinCgroup };
@@ -55,6 +59,7 @@ export function registerMount(program: Command): void {
       ...asked,
       foreground: options.foreground === true,
       replace: options.replace === true,
+      runPid: options.heldBy,
     };
     await startMount(start);
   });
@@ -65,6 +70,7 @@ export function registerMount(program: Command): void {
     .argument("<mountpoint>")
     .option("--again")
     .action(async (_: string, { again }: { again?: boolean }) => {
+      ignoreJobSignals();
       const { resumeMount, runMountProcess } = await import("./background.ts");
       await (again === true ? resumeMount() : runMountProcess());
     });
@@ -82,6 +88,7 @@ export function registerMount(program: Command): void {
     .argument("<mountpoint>")
     .argument("<minor>")
     .action(async (mountpoint: string, minor: string) => {
+      ignoreJobSignals(JOB_SIGNALS);
       const { runLister } = await import("#client/fuse/lookahead/lister.ts");
       runLister(mountpoint, Number(minor));
     });
@@ -95,6 +102,7 @@ export function registerMount(program: Command): void {
     .command("mount-probe", { hidden: true })
     .argument("<mountpoint>")
     .action(async (mountpoint: string) => {
+      ignoreJobSignals(JOB_SIGNALS);
       const { runProbe } = await import("#client/fuse/size/probe-process.ts");
       runProbe(mountpoint);
     });
@@ -103,6 +111,7 @@ export function registerMount(program: Command): void {
     .command("mount-report", { hidden: true })
     .argument("<mountpoint>")
     .action(async (mountpoint: string) => {
+      ignoreJobSignals(JOB_SIGNALS);
       const { printReport } = await import("../shared/mounts/ask-through-kernel.ts");
       printReport(mountpoint);
     });

@@ -1,5 +1,5 @@
 /** A foreground mount. A child process serves it, and this process becomes its supervisor. */
-import { mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Credentials } from "#client/crypto/credentials.ts";
@@ -18,7 +18,7 @@ import { superviseMount } from "./supervisor.ts";
  */
 export async function superviseInForeground(config: Started, credentials: Credentials, stop: AbortSignal): Promise<never> {
   const launch = await planLaunch(config, true);
-  const directory = mkdtempSync(join(tmpdir(), "kiseki-"));
+  const directory = createSocketDirectory();
   const supervisorSocket = join(directory, "keeper.sock");
   let pid: number;
   let fds: KeptDescriptors;
@@ -52,4 +52,14 @@ export async function superviseInForeground(config: Started, credentials: Creden
     stop.removeEventListener("abort", tell);
   }
   return await superviseMount(config.mountpoint, { pid, isOnTerminal, ...fds });
+}
+
+/** Another job may have filled /tmp, and a container's may be read-only. */
+function createSocketDirectory(): string {
+  try {
+    return mkdtempSync(join(tmpdir(), "kiseki-"));
+  } catch (error) {
+    if (!existsSync("/dev/shm")) throw error;
+    return mkdtempSync("/dev/shm/kiseki-");
+  }
 }

@@ -77,7 +77,12 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
     kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags,
   );
   requireSame(config, resolveMountConfig(mountpoint, [kept], settings.kernelFlags));
-  return { config, replaces: control, replacedPid: pid, staysInCgroup: start.staysInCgroup === true };
+  return {
+    config: { ...config, heldBy: settings.heldBy },
+    replaces: control,
+    replacedPid: pid,
+    staysInCgroup: start.staysInCgroup === true,
+  };
 }
 
 /** Waits until a replaced process has closed its control sockets. Until then, other commands would take its pool for one that is in use. */

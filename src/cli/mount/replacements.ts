@@ -1,12 +1,16 @@
 /** After a live upgrade of a foreground mount, the original process stays for its caller, and forwards stop requests. */
-import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+
+import { findRuntimeEntry, type RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { isRunning } from "#common/process/system/start-ticks.ts";
 
 const LOOK_EVERY_MS = 500;
 
 /** Resolves when no process serves the mount any more. Aborting `stop` sends SIGTERM to the current one. */
 export async function untilReplacementsEnd(mountpoint: string, stop: AbortSignal): Promise<void> {
   let told: number | null = null;
-  for (let entry = findRuntimeEntry(mountpoint); entry !== null; entry = findRuntimeEntry(mountpoint)) {
+  // A logout or a cleaner can delete the entry of a process that still runs.
+  const after = (last: RuntimeEntry): RuntimeEntry | null => findRuntimeEntry(mountpoint) ?? (isRunning(last) ? last : null);
+  for (let entry = findRuntimeEntry(mountpoint); entry !== null; entry = after(entry)) {
     if (stop.aborted && told !== entry.pid) {
       told = entry.pid;
       process.kill(entry.pid, "SIGTERM");

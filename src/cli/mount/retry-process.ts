@@ -1,4 +1,5 @@
 /** The option bg: after a failed attempt, a background process keeps trying to mount. Both ends are in this file. */
+
 import { openSync, readFileSync, writeFileSync } from "node:fs";
 import { failureOf } from "#client/assembly/error-messages.ts";
 import { decodeCredentials, encodeCredentials } from "#client/assembly/keys/credential-handover.ts";
@@ -8,7 +9,8 @@ import { tryLock } from "#ffi/libc/flock.ts";
 import { isDead } from "../shared/mounts/find-mount.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 import { MountAttempts } from "./attempts.ts";
-import { logFileOf, type Started, startInBackground } from "./background.ts";
+import { type Started, startInBackground } from "./background.ts";
+import { logFileOf } from "./mount-log.ts";
 
 type RetryConfig = Started & { readonly retryMs: number };
 

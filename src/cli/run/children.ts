@@ -1,8 +1,11 @@
 /** The child processes of kiseki run, including the orphans that it adopts as a subreaper. */
+
 import { existsSync, constants as fileConstants, readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { constants } from "node:os";
+import { REALTIME_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
 import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
+import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
 import { reapChild, spawn } from "#ffi/libc/spawn.ts";
 import { ownStrings } from "./inheritance.ts";
 
@@ -22,9 +25,16 @@ export interface ProcessInfo {
   readonly group: number;
 }
 
+let defaulted = RUNTIME_IGNORES;
+
+/** Real-time signals cannot be forwarded, but one to the whole job must not end kiseki run. Its children get their former action. */
+export function outlastRealtimeSignals(): void {
+  defaulted = [...RUNTIME_IGNORES, ...ignoreSignals(REALTIME_SIGNALS)];
+}
+
 /** Starts a command as execvp(3) would, and returns its pid. @throws LibcError */
 export function startChild(argv: readonly Uint8Array[]): number {
-  const options = { env: ownStrings("environ"), defaulted: RUNTIME_IGNORES };
+  const options = { env: ownStrings("environ"), defaulted };
   try {
     return spawn({ ...options, argv });
   } catch (error) {

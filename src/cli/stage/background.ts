@@ -11,7 +11,8 @@ import type { StageDaemonReady } from "#client/daemon/stage-daemon.ts";
 import type { ClientConfig, GivenOptions } from "#common/config/mount-config.ts";
 import { resolveClientConfig } from "#common/config/mount-config.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
-import { defaultLogFile, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { writableLogFile } from "#common/process/lifecycle/default-log.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
@@ -90,7 +91,7 @@ async function startDaemon(
   stop: AbortSignal,
 ): Promise<Pick<LivePool, "place" | "client">> {
   const start = async (cachePoolId: string | null): Promise<Pick<LivePool, "place" | "client">> => {
-    const logFile = config.logFile ?? defaultLogFile("stage");
+    const logFile = config.logFile ?? writableLogFile("stage.log");
     const { pool } = await startBackground<ClientConfig, StageDaemonReady>(
       {
         command: ["stage-process", printable(paths[0] ?? "")],

@@ -23,7 +23,10 @@ export function controlledCaches(
       const entries = arena.cachedCount;
       return { maxBytes: arena.cellCount * BLOCK_BYTES + journalBytes, bytes: entries * BLOCK_BYTES, entries, evictions: arena.evictions };
     },
-    l2: () => disk?.stats() ?? null,
+    l2: () => {
+      const l2 = disk?.stats() ?? null;
+      return l2 && { ...l2, outOfUse: client.poolRepair?.failure ?? l2.outOfUse };
+    },
     policy: () => ({ ...policy }),
     datasets: () => staging?.datasets() ?? [],
     wipes: lifecycle.wipes,

@@ -10,11 +10,11 @@ test.each([
   [512, 109, 3],
   [256, 36, 1],
   [170, 16, 1],
-])("under a limit of %d MiB, L1 defaults to %d MiB, with %d workers", (limit, l1, transferWorkers) => {
+])("[JOB-6] under a limit of %d MiB, L1 defaults to %d MiB, with %d workers", (limit, l1, transferWorkers) => {
   expect(memoryBudget(DEFAULTS, limit * MIB, 8)).toMatchObject({ cacheL1MaxBytes: l1 * MIB, transferWorkers, warning: null });
 });
 
-test("explicit sizes stay, and the warning names them", () => {
+test("[JOB-6] explicit sizes stay, and the warning names them", () => {
   expect(memoryBudget({ ...DEFAULTS, hasDefaultL1: false, transferWorkers: 8 }, 512 * MIB)).toMatchObject({
     cacheL1MaxBytes: 256 * MIB,
     transferWorkers: 8,

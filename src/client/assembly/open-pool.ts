@@ -3,10 +3,11 @@
 import { closeSync, existsSync } from "node:fs";
 import { join } from "node:path";
 import type { CacheSettings } from "#client/cache/policy.ts";
-import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
-import { PoolError } from "#client/cache/pool/cache-error.ts";
+import { CacheDirectory, isStill } from "#client/cache/pool/cache-directory.ts";
+import { CacheDirectoryError, PoolError } from "#client/cache/pool/cache-error.ts";
 import { Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
 import { isHeld } from "#client/cache/pool/pool-lock.ts";
+import { lockPath } from "#client/cache/pool/pool-record.ts";
 import { replacementsDone } from "#client/cache/pool/save-latest.ts";
 import type { SpaceLimits } from "#client/cache/pool/space.ts";
 import { logWipe } from "#client/cache/pool/wipe.ts";
@@ -14,8 +15,10 @@ import { ControlClient } from "#client/control/client.ts";
 import { CONTROL_SOCKET } from "#client/control/control.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { pollUntil } from "#common/async/poll.ts";
+import { codeOf } from "#common/code-of.ts";
 import type { ClientConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
+import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
 import { type EffectivePolicy, nodeCacheLimitBytes } from "#common/protocol/model/policy.ts";
 import { scrubInBackground } from "./background-scrub.ts";
 import type { FormerClient } from "./client-job.ts";
@@ -35,7 +38,7 @@ export interface PoolUser {
 }
 
 export interface PoolJob {
-  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cachePoolId">;
+  readonly config: Pick<ClientConfig, "cacheDir" | "hasDefaultCacheDir" | "cacheDirMaxBytes" | "cachePoolId">;
   readonly credentials: Pick<Credentials, "tenant" | "cluster" | "grant">;
   readonly settings: Pick<CacheSettings, "cacheMode" | "cacheL2MaxBytes" | "cacheEncryption">;
   readonly policy: EffectivePolicy;
@@ -60,6 +63,13 @@ export async function openPool(job: PoolJob, user: PoolUser, former: FormerClien
   try {
     return await openNewPool(job, user, former);
   } catch (error) {
+    const isOptional = user.kind === "mount" && job.config.hasDefaultCacheDir === true && job.config.cachePoolId === null;
+    if (isOptional && error instanceof CacheDirectoryError) {
+      const warning = `this mount has no disk cache: ${error.message}`;
+      job.log.warn({}, warning);
+      warnAtStartup(error.cause === undefined ? warning : `${warning}; choose another with --cache-dir`);
+      return null;
+    }
     if (former === null || former.alive !== null) throw error;
     // Applications are using the mount, so its restart must not fail because of its cache.
     job.log.error({ err: error }, "cannot reopen the disk cache: it stays disabled until a remount");
@@ -88,7 +98,9 @@ async function openNewPool(
   if (lent !== null) {
     let isKept = false;
     try {
-      isKept = keepsLentPool(lent, directory.poolPath(credentials.tenant, lent.id), { wanted, grant: credentials.grant, log });
+      const path = directory.poolPath(credentials.tenant, lent.id);
+      // A pool that a cleaner has deleted is replaced by a new one.
+      isKept = isStill(lent.lockFd, lockPath(path)) && keepsLentPool(lent, path, { wanted, grant: credentials.grant, log });
     } finally {
       if (!isKept) closeSync(lent.lockFd);
     }
@@ -109,6 +121,7 @@ async function openNewPool(
     if (id !== null || !(error instanceof Error && "errno" in error)) throw error;
     // A full or failing disk. The cache is only an optimization.
     log.warn({ err: error }, `${config.cacheDir}: cannot create a disk cache here; continuing without one`);
+    warnAtStartup(`this mount has no disk cache: cannot write to ${config.cacheDir} (${codeOf(error)}); choose another with --cache-dir`);
     return null;
   }
 }

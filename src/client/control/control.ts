@@ -151,12 +151,16 @@ export const mountSettingsSchema = z.object({
   /** The options that were given, as text: common/config/mount-options.ts. */
   given: z.array(z.object({ name: z.string(), text: z.string(), source: z.string() })),
   kernelFlags: z.array(z.string()),
+  /** See MountConfig.heldBy. */
+  heldBy: z.object({ pid: z.int(), startTicks: z.string() }).optional(),
 });
 export type MountSettings = z.infer<typeof mountSettingsSchema>;
 
 /** A mount or a staging daemon. */
 export interface ControlTarget {
   readonly kind: "mount" | "stage";
+  /** Restores the files that a cleaner has deleted, before a command relies on them. Never rejects. */
+  readonly restoreFiles?: () => Promise<void>;
   /** The snapshot option. */
   readonly snapshot?: string | null;
   readonly namespaces?: PoolStatus["namespaces"];

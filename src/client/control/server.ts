@@ -136,7 +136,13 @@ function routesOf(target: ControlTarget, describe: ControlServerOptions["describ
       },
     },
     "/report": { GET: withoutTimeout(async () => (target.report === undefined ? noMount() : Response.json(await target.report()))) },
-    "/settings": { GET: () => (target.settings === undefined ? noMount() : Response.json(target.settings)) },
+    "/settings": {
+      // A live upgrade begins with this request.
+      GET: async () => {
+        await target.restoreFiles?.();
+        return target.settings === undefined ? noMount() : Response.json(target.settings);
+      },
+    },
     "/succession": {
       POST: withoutTimeout(async (request) =>
         target.succeed === undefined ? noMount() : Response.json(await target.succeed(await request.json())),
@@ -219,6 +225,7 @@ async function release(target: ControlTarget, request: z.infer<typeof releaseReq
 /** Streams a line of JSON for each event. The client cancels by closing the connection. */
 async function stage(target: ControlTarget, request: Request, describe: ControlServerOptions["describe"]): Promise<Response> {
   const { path, timeoutSeconds } = await bodyOf(request, stageRequestSchema);
+  await target.restoreFiles?.();
   const staging = target.staging();
   const cancelled = new AbortController();
   const signal = AbortSignal.any([cancelled.signal, request.signal]);

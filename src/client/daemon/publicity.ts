@@ -3,7 +3,7 @@ import { dirname } from "node:path";
 import type { MountConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
 import { writePidFile } from "#common/process/lifecycle/pid-file.ts";
-import { completeRuntimeEntry, writeRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { completeRuntimeEntry, removeRuntimeEntry, writeRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { untilWritable } from "#common/process/system/until-writable.ts";
 
 export class Publicity {
@@ -25,8 +25,9 @@ export class Publicity {
     const { credentialsPath, cacheDir, subdir, snapshot, pidFile } = this.#config;
     this.#directories = [control, pidFile].flatMap((path) => (path === null ? [] : dirname(path)));
     this.#isPublished = true;
+    this.#written.push(removeRuntimeEntry);
     this.#write("cannot write the runtime file: commands will be slower to find this mount", () =>
-      this.#written.push(writeRuntimeEntry(mountpoint, control, credentialsPath, cacheDir || null, { subdir, snapshot, source })),
+      writeRuntimeEntry(mountpoint, control, credentialsPath, cacheDir || null, { subdir, snapshot, source }),
     );
   }
 

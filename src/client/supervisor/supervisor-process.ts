@@ -10,6 +10,7 @@ import { pollUntil } from "#common/async/poll.ts";
 import { ExitStatus } from "#common/process/failure.ts";
 import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { ignoreJobSignals } from "#common/process/lifecycle/stop-signal.ts";
 import { isBlockedZombie, isZombie, startTicksOf } from "#common/process/system/start-ticks.ts";
 import { signalParentsEnd } from "#ffi/libc/protect.ts";
 import { DEVICE_FD, END, IS_OVER_AT, KEPT_FD, LISTENER_AT } from "./descriptors.ts";
@@ -62,10 +63,10 @@ export class SupervisorProcess {
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.on(signal, () => this.#stop());
     process.on("SIGHUP", () => (started?.isOnTerminal === true ? this.#stop() : this.#reopenLog()));
     process.on("SIGUSR1", () => this.#reopenLog());
-    if (this.#isPassed) {
-      process.on("SIGUSR2", () => void this.#signalMount("SIGTERM"));
-      for (const signal of ["SIGQUIT", "SIGALRM", "SIGXCPU"]) process.on(signal, () => undefined);
-    }
+    process.on("SIGUSR2", () => {
+      if (this.#isPassed) void this.#signalMount("SIGTERM");
+    });
+    ignoreJobSignals();
     this.#lock();
   }
 

@@ -62,8 +62,8 @@ export class DiskFaults {
   readonly counts: Partial<Record<FaultKind, number>> = {};
   readonly #path: string;
   readonly #log: Logger;
-  readonly #reads = new FaultWindow();
-  readonly #writes = new FaultWindow();
+  #reads = new FaultWindow();
+  #writes = new FaultWindow();
   #readsOff: string | null = null;
   #writesOff: string | null = null;
   #stall: string | null = null;
@@ -109,6 +109,14 @@ export class DiskFaults {
   onResponsive(): void {
     this.#stall = null;
     this.#log.warn({ path: this.#path }, "the cache disk responds again");
+  }
+
+  /** The pool was restored after its deletion, which explains the faults so far. */
+  onRestored(): void {
+    this.#readsOff = null;
+    this.#writesOff = null;
+    this.#reads = new FaultWindow();
+    this.#writes = new FaultWindow();
   }
 
   /** A write or delete failed. */

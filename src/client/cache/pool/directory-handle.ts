@@ -2,7 +2,10 @@
  * A directory held by descriptor, as for openat(2), so that operations stay in it even if its path is replaced. Node's API takes no
  * directory descriptors, so paths go through /proc/self/fd/N, which resolves to the directory itself (proc_pid_fd(5)).
  */
+
 import { closeSync, constants, fstatSync, openSync, readlinkSync, type Stats } from "node:fs";
+import { tryLock } from "#ffi/libc/flock.ts";
+import { replace } from "#ffi/libc/libc.ts";
 import { CacheDirectoryError } from "./cache-error.ts";
 
 /** The path under which users and other processes find a file, also one that this process reaches through a handle. */
@@ -55,6 +58,20 @@ export class DirectoryHandle implements Disposable {
   /** Whether the directory was deleted. */
   get isGone(): boolean {
     return this.stat().nlink === 0;
+  }
+
+  /** Makes this handle, and every path through it, refer to the directory of `other`. */
+  redirectTo(other: DirectoryHandle): void {
+    replace(other.#fd, this.#fd);
+  }
+
+  /** Until close(), systemd-tmpfiles skips the directory and all below it, because it is locked (tmpfiles.d(5)). */
+  protectFromCleaners(): void {
+    try {
+      tryLock(this.#fd, "shared");
+    } catch {
+      // Some network filesystems cannot lock a directory.
+    }
   }
 
   close(): void {

@@ -15,15 +15,16 @@
  * The owner accesses the pool's files by path, and must stop before close(), which zeroes and unlinks them.
  */
 
-import { closeSync, constants, existsSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
+import { closeSync, constants, existsSync, fstatSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
 import { outerUid } from "#common/process/system/user-namespace.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import { lockMemory } from "#ffi/libc/protect.ts";
 import { isBeingAdopted, takeAdoptionLock } from "./adoption-lock.ts";
-import { type CacheDirectory, NEW_PREFIX } from "./cache-directory.ts";
+import { type CacheDirectory, isStill, NEW_PREFIX } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
+import { DirectoryHandle } from "./directory-handle.ts";
 import { listInBatches } from "./list-directory.ts";
 import { isEncryptedPool, newPoolId } from "./pool-id.ts";
 import { newPoolKey, POOL_KEY_FILE } from "./pool-key.ts";
@@ -34,7 +35,7 @@ import { CONTENT_DIRECTORIES, type WipeProgress, type WipeReport, wipeContents, 
 import { zeroizeFiles } from "./zeroize.ts";
 
 /** Chunks are spread over this many directories, by the first byte of their ids. */
-const CHUNK_DIRECTORIES = 256;
+export const CHUNK_DIRECTORIES = 256;
 
 /** How long to retry before a pool counts as in use. A dry-run scrub holds the lock for an instant. */
 const LOCK_TIMEOUT_MS = 250;
@@ -62,7 +63,10 @@ export class Pool {
   readonly path: string;
   readonly space: Space;
   readonly #directory: CacheDirectory;
-  readonly #lockFd: number;
+  #lockFd: number;
+  #lockIno: bigint;
+  /** Keeps systemd-tmpfiles out of the pool while it is open. */
+  #guard: DirectoryHandle;
   #record: PoolRecord;
   #key: Uint8Array | undefined;
   /** "borrowed": another process still owns the pool; see borrow(). */
@@ -80,7 +84,9 @@ export class Pool {
     this.space = new Space(directory, path, limits, missingChunkDirectories(path));
     this.#directory = directory;
     this.#lockFd = lockFd;
+    this.#lockIno = fstatSync(lockFd, { bigint: true }).ino;
     this.#record = record;
+    this.#guard = guardDirectory(path);
   }
 
   /**
@@ -262,7 +268,43 @@ export class Pool {
   leave(): void {
     this.#state = "handed over";
     this.space.close();
+    this.#guard.close();
     closeSync(this.#lockFd);
+  }
+
+  /**
+   * Creates the directories and control files again that another process has deleted. Does nothing while node.lock is held.
+   * @param onRelocked called if the lock file was deleted too. A scrub may then have taken the pool for a dead one, and wiped it
+   * @returns whether it has run @throws CacheDirectoryError, PoolError, a system error
+   */
+  restore(onRelocked: () => void): boolean {
+    const isUnlocked = !isStill(this.#lockFd, lockPath(this.path));
+    if (isUnlocked && fstatSync(this.#lockFd).nlink > 0) throw new PoolError("not_found", "it was moved, or its disk was unmounted");
+    this.#directory.restore();
+    const done = this.#directory.tryWithNodeLock(() => {
+      for (const name of CONTENT_DIRECTORIES) mkdirSync(join(this.path, name), { recursive: true, mode: 0o700 });
+      if (isUnlocked) {
+        this.#relock();
+        onRelocked();
+      }
+      writePoolRecord(this.#lockFd, this.#record);
+      this.space.restore(missingChunkDirectories(this.path));
+    });
+    return done !== null;
+  }
+
+  #relock(): void {
+    const guard = guardDirectory(this.path);
+    this.#guard.close();
+    this.#guard = guard;
+    const fd = openSync(lockPath(this.path), constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
+    if (!tryLock(fd)) {
+      closeSync(fd);
+      throw new PoolError("in_use", "a scrub is wiping it");
+    }
+    closeSync(this.#lockFd);
+    this.#lockFd = fd;
+    this.#lockIno = fstatSync(fd, { bigint: true }).ino;
   }
 
   static async #adoptLocked(
@@ -308,6 +350,11 @@ export class Pool {
   /** The path of a pack of small chunks. */
   packPath(pack: number): string {
     return `${this.path}/chunks/${(pack % CHUNK_DIRECTORIES).toString(16).padStart(2, "0")}/${pack}.pack`;
+  }
+
+  /** The inode of the file that this process has locked. */
+  get lockIno(): bigint {
+    return this.#lockIno;
   }
 
   get chunksPath(): string {
@@ -387,12 +434,19 @@ export class Pool {
       using pool = this.#directory.openPool(this.#record.tenant, this.id);
       return await wipePool(this.#directory, pool, this.#lockFd, this.#record, { bytesTotal: this.space.usedBytes, onProgress });
     } finally {
+      this.#guard.close();
       closeSync(this.#lockFd);
       if (this.#provisional !== null) closeSync(this.#provisional.lockFd);
       this.#provisional = null;
       this.#state = "closed";
     }
   }
+}
+
+function guardDirectory(path: string): DirectoryHandle {
+  const handle = DirectoryHandle.open(path);
+  handle.protectFromCleaners();
+  return handle;
 }
 
 /** Earlier releases ignore unknown fields. They do refuse a pool of another cluster, and print that cluster's name. */

@@ -17,11 +17,13 @@
  * Other pools read the file `reserved` in the pool's directory: u64 LE bytes used or reserved, then u64 LE an upper bound on how many of
  * them are not yet on the disk. It grows only under node.lock, and may shrink at any time.
  */
+
 import { closeSync, constants, openSync, readFileSync, type StatsFs, statfsSync, write, writeFileSync, writeSync } from "node:fs";
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { KIB, MIB } from "#common/protocol/limits.ts";
+import { replace } from "#ffi/libc/libc.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
 export const RESERVED_FILE = "reserved";
@@ -118,6 +120,10 @@ export function writeReserved(poolPath: string, bytes: number): void {
   writeFileSync(join(poolPath, RESERVED_FILE), record, { mode: 0o600 });
 }
 
+function openReserved(poolPath: string): number {
+  return openSync(join(poolPath, RESERVED_FILE), constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
+}
+
 export class Space implements Disposable {
   readonly maxBytes: number;
   readonly #directory: CacheDirectory;
@@ -152,7 +158,22 @@ export class Space implements Disposable {
     this.#poolPath = poolPath;
     this.#nodeLimitBytes = limits.nodeLimitBytes ?? ((filesystemBytes) => Math.floor(filesystemBytes * DEFAULT_NODE_SHARE));
     this.#settled = readReserved(poolPath).reservedBytes;
-    this.#fd = openSync(join(poolPath, RESERVED_FILE), constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
+    this.#fd = openReserved(poolPath);
+  }
+
+  /** Whether the layout was created. */
+  get hasLayout(): boolean {
+    return this.#layout === null;
+  }
+
+  /** Creates the file `reserved` and the layout again after their deletion. Call it under node.lock. @throws a system error */
+  restore(layout: Layout | null): void {
+    const fd = openReserved(this.#poolPath);
+    replace(fd, this.#fd);
+    closeSync(fd);
+    this.#layout = layout;
+    this.trim();
+    this.#createLayout();
   }
 
   /** Reserved and not released. */

@@ -1,20 +1,18 @@
 /** A mount's control socket, metrics port and dashboard. */
 
-import { join } from "node:path";
-import { failureOf } from "#client/assembly/error-messages.ts";
-import { CONTROL_SOCKET, type ControlledCaches, type ControlTarget } from "#client/control/control.ts";
+import type { ControlledCaches, ControlTarget } from "#client/control/control.ts";
 import type { MountReport } from "#client/control/mount-report.ts";
 import type { MountView } from "#client/control/mount-view.ts";
-import { type ControlServer, serveControl, serveMetrics } from "#client/control/server.ts";
+import { type ControlServer, serveMetrics } from "#client/control/server.ts";
 import { collectStats } from "#client/control/stats.ts";
 import type { CommandHandler } from "#client/fuse/ops/operation-context.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
 import { pageFailure } from "#common/dashboard/page-failure.ts";
 import { servePage } from "#common/dashboard/serve-page.ts";
 import type { Logger } from "#common/log.ts";
-import { runtimeSocketPath } from "#common/process/lifecycle/runtime-file.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { VERSION } from "#common/version.ts";
+import { ControlSockets } from "./control-sockets.ts";
 import { healthOf } from "./mount-health.ts";
 import { mountCounters, mountPage } from "./mount-page.ts";
 import { reportOf } from "./mount-report.ts";
@@ -27,7 +25,7 @@ export interface MountControl {
   /** `uid`: the user who asks. */
   report(uid: number): Promise<MountReport>;
   readonly command: CommandHandler;
-  /** Frees the ports for another process. */
+  /** Frees the ports for another process, and leaves the runtime entry to it. */
   closePorts(): Promise<void>;
   close(): Promise<void>;
 }
@@ -50,8 +48,19 @@ export function openMountControl(
   const { mode, pool } = caches;
   const { mountpoint } = config;
   const identity = { version: VERSION, pid: process.pid, mountpoint, tenant: mount.client.tenant, startedAt: new Date().toISOString() };
-  const report = (uid: number): Promise<MountReport> =>
-    reportOf({ opened: mount, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() }, uid);
+  const { poolRepair } = mount.client;
+  const restoreFiles = async (): Promise<void> => {
+    await poolRepair?.run();
+    await sockets.restore();
+  };
+  // A command that finds no runtime entry asks for this report through the kernel, and then uses the socket that it names.
+  const report = async (uid: number): Promise<MountReport> => {
+    await restoreFiles();
+    return await reportOf(
+      { opened: mount, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() },
+      uid,
+    );
+  };
   const target = {
     kind: "mount" as const,
     snapshot: config.snapshot,
@@ -60,39 +69,29 @@ export function openMountControl(
     yieldSpace: (bytes) => caches.yieldSpace(bytes),
     staging: () => caches.staging(),
     mount: viewOf({ ...mount, identity }),
-    settings: { given: [...config.given], kernelFlags: [...config.kernelFlags] },
+    settings: { given: [...config.given], kernelFlags: [...config.kernelFlags], heldBy: config.heldBy },
     // Only the mount's user and root can connect.
     report: () => report(0),
     succeed,
+    restoreFiles,
   } satisfies ControlTarget;
-  const servers: ControlServer[] = [];
   const ports: ControlServer[] = [];
   if (config.metricsAddress !== null) ports.push(openMetrics(config.metricsAddress, target, log));
   if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, { ...mount, identity }, log));
+  const poolPath = (): string | null => (poolRepair?.failure == null ? (pool?.path ?? null) : null);
+  const sockets: ControlSockets = new ControlSockets({ mountpoint, target, poolPath, log });
   const closePorts = async (): Promise<void> => {
+    sockets.retire();
     for (const port of ports.splice(0)) await port.close();
   };
-  const open = (what: string, pathOf: () => string): string | null => {
-    try {
-      const path = pathOf();
-      servers.push(serveControl(path, target, { log, describe: failureOf }));
-      return path;
-    } catch (error) {
-      log.warn({ err: error }, `cannot create the control socket ${what}`);
-      return null;
-    }
-  };
-  // Two sockets, because the pool's directory can be deleted, and a mount may have no pool.
-  const inPool = pool === null ? null : open("in the pool: kiseki stage will not find this mount", () => join(pool.path, CONTROL_SOCKET));
-  const socket = open("in the runtime directory", () => runtimeSocketPath(config.mountpoint)) ?? inPool;
   return {
-    socket,
+    socket: sockets.firstPath,
     report,
     command: userCommands(mount.filesystem, target.mount, config),
     closePorts,
     close: async () => {
       await closePorts();
-      for (const server of servers.splice(0)) await server.close();
+      await sockets.close();
     },
   };
 }

@@ -9,12 +9,11 @@
  */
 
 import { closeSync, constants, existsSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { dirname } from "node:path";
 import { createThreadLogger, type Logger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus, type Failure } from "../failure.ts";
-import { homeDirectory } from "../home-directory.ts";
 import { STANDARD_ERROR } from "../standard-error.ts";
-import { uidForDefaultsIn } from "../system/user-namespace.ts";
+import { lowLimits } from "../system/process-limits.ts";
 import { ownCommand, type Program, servingEnvironment } from "./own-command.ts";
 import { takeStartupWarnings } from "./startup-warnings.ts";
 import { whileServing } from "./stop-signal.ts";
@@ -26,19 +25,6 @@ const INPUT_MAX_BYTES = 1 << 20;
 
 /** The child's one-line JSON response. */
 type Response<R> = { readonly ready: R; readonly warnings?: readonly string[] } | { readonly failure: Failure };
-
-function defaultStateHome(): string {
-  const home = homeDirectory();
-  if (home === null)
-    throw new CommandError(ExitStatus.failure, "this user has no home directory for the log; set HOME, or give --log-file");
-  return join(home, ".local/state");
-}
-
-/** /var/log/kiseki (root) or $XDG_STATE_HOME/kiseki, and a file of this name in it. @throws CommandError */
-export function defaultLogFile(name: string): string {
-  const directory = uidForDefaultsIn("/var/log") === 0 ? "/var/log" : process.env.XDG_STATE_HOME || defaultStateHome();
-  return join(directory, "kiseki", `${name}.log`);
-}
 
 /** @throws CommandError */
 export function openLog(path: string): number {
@@ -120,7 +106,8 @@ export async function startBackground<C, R>(start: BackgroundStart<C>, stop: Abo
     await child.exited;
     if (stop.aborted) throw new CommandError(ExitStatus.failure, start.interrupted);
     const how = child.signalCode === null ? `status ${child.exitCode}` : child.signalCode;
-    throw new CommandError(ExitStatus.failure, `${name} ended (${how}) before it was ready${logFile === null ? "" : `; see ${logFile}`}`);
+    const remedies = [lowLimits(), logFile === null ? null : `see ${logFile}`].filter((remedy) => remedy !== null);
+    throw new CommandError(ExitStatus.failure, [`${name} ended (${how}) before it was ready`, ...remedies].join("; "));
   }
   if ("failure" in response) {
     await child.exited;

@@ -3,16 +3,23 @@ import { expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { until } from "#test/support/deadline.ts";
 import { isRunning } from "../system/start-ticks.ts";
-import { findRuntimeEntry, removeDeadRuntimeFiles, runtimeEntries, runtimeSocketPath, writeRuntimeEntry } from "./runtime-file.ts";
+import {
+  findRuntimeEntry,
+  removeDeadRuntimeFiles,
+  removeRuntimeEntry,
+  runtimeEntries,
+  runtimeSocketPath,
+  writeRuntimeEntry,
+} from "./runtime-file.ts";
 
 test("a mount is found by its mountpoint until its process takes the entry back", () => {
   const mountpoint = `/nonexistent/${crypto.randomUUID()}`;
-  const forget = writeRuntimeEntry(mountpoint, "/socket");
+  writeRuntimeEntry(mountpoint, "/socket");
   const entry = findRuntimeEntry(mountpoint);
   expect(entry).toMatchObject({ mountpoint, pid: process.pid, control: "/socket" });
   expect(findRuntimeEntry(`${mountpoint}x`)).toBeNull();
   expect(runtimeEntries().map((one) => one.mountpoint)).toContain(mountpoint);
-  forget();
+  removeRuntimeEntry();
   expect(findRuntimeEntry(mountpoint)).toBeNull();
 });
 

@@ -1,24 +1,28 @@
 /** Turns stop signals into one AbortSignal, and handles the signals that reopen the log. */
 
+import { constants } from "node:os";
+import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
+
+/** The signals with which a scheduler may warn a job, and that mean nothing to a mount. */
+const WARNING_SIGNALS: readonly NodeJS.Signals[] = ["SIGQUIT", "SIGALRM", "SIGXCPU", "SIGVTALRM", "SIGPROF"];
 /** The signals that terminals and schedulers send to a job, and that would end a process that does not handle them. */
-export const JOB_SIGNALS: readonly NodeJS.Signals[] = [
-  "SIGHUP",
-  "SIGINT",
-  "SIGQUIT",
-  "SIGTERM",
-  "SIGUSR1",
-  "SIGUSR2",
-  "SIGALRM",
-  "SIGXCPU",
-];
+export const JOB_SIGNALS: readonly NodeJS.Signals[] = ["SIGHUP", "SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", ...WARNING_SIGNALS];
+/** SIGRTMIN and SIGRTMAX of glibc. */
+const REALTIME = { first: 34, last: 64 };
+export const REALTIME_SIGNALS = Array.from({ length: REALTIME.last - REALTIME.first + 1 }, (_, index) => REALTIME.first + index);
+
+/** Keeps a process of a mount alive when its whole job gets one of `signals`, or a real-time signal. */
+export function ignoreJobSignals(signals = WARNING_SIGNALS): void {
+  ignoreSignals([...signals.map((name) => constants.signals[name]), ...REALTIME_SIGNALS]);
+}
 
 /** Any interval would do: the first signal arrives at once. */
 const RESEND_MS = 100;
 
-let isIgnoring = (): boolean => false;
+let isIgnoring: (signal: NodeJS.Signals) => boolean = () => false;
 
 /** Signals do not stop this process while `condition` holds. It is evaluated at each signal. */
-export function ignoreStopSignalsWhile(condition: () => boolean): void {
+export function ignoreStopSignalsWhile(condition: typeof isIgnoring): void {
   isIgnoring = condition;
 }
 
@@ -54,11 +58,11 @@ function abortsAt(signals: readonly NodeJS.Signals[]): AbortSignal {
   const controller = new AbortController();
   // An idempotent stop: unlike the other signals, repeating it never forces an exit.
   process.on("SIGUSR2", () => {
-    if (!isIgnoring()) controller.abort("SIGUSR2");
+    if (!isIgnoring("SIGUSR2")) controller.abort("SIGUSR2");
   });
   for (const signal of signals) {
     process.on(signal, () => {
-      if (isIgnoring()) return;
+      if (isIgnoring(signal)) return;
       if (controller.signal.aborted) process.exit(130);
       controller.abort(signal);
     });
