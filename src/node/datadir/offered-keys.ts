@@ -5,11 +5,11 @@
 import type { Database } from "bun:sqlite";
 import type { StoredKey } from "#common/protocol/messages/keys.ts";
 
-/** The trigger also runs when an earlier release shreds a tenant. */
+/** The trigger also runs when an earlier release shreds a tenant. Its table exists after lockOutFormat1. */
 export const OFFERS_SCHEMA = `
 CREATE TABLE IF NOT EXISTS offered_keys(tenant TEXT NOT NULL, mark TEXT NOT NULL, epoch INTEGER NOT NULL, wrapped BLOB NOT NULL,
   PRIMARY KEY(tenant, mark, epoch)) WITHOUT ROWID;
-CREATE TRIGGER IF NOT EXISTS shred_offered_keys AFTER INSERT ON shredded BEGIN DELETE FROM offered_keys WHERE tenant = NEW.tenant; END;
+CREATE TRIGGER IF NOT EXISTS shred_offered_keys AFTER INSERT ON shredded_tenants BEGIN DELETE FROM offered_keys WHERE tenant = NEW.tenant; END;
 `;
 
 /** Every method throws SQLite's errors. */
