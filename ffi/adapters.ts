@@ -21,7 +21,7 @@ export const THIS_MACHINE: Machine = { sys: "/sys", status: "/proc/self/status",
 export function isNear(adapter: string, machine: Machine): boolean {
   const own = ownNumaNodes(machine);
   const node = Number.parseInt(attribute(join(adapter, "device", "numa_node")), 10);
-  // -1: no affinity.
+  // A node of -1 means that the adapter has no NUMA affinity.
   return own.size === 0 || !(node >= 0) || own.has(node);
 }
 
@@ -73,7 +73,7 @@ export function asGid(address: string): string {
   return [...left, ...middle, ...right].map((group) => group.toLowerCase().padStart(4, "0")).join(":");
 }
 
-/** In numeric order; none where the directory is missing. */
+/** The names in a directory, in numeric order. Empty if the directory is missing. */
 export function entries(directory: string): string[] {
   try {
     return readdirSync(directory).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
@@ -82,7 +82,7 @@ export function entries(directory: string): string[] {
   }
 }
 
-/** Empty where it can't be read: unused entries of a GID table return EINVAL. */
+/** The text of a sysfs file. Empty if it can't be read: unused entries of a GID table return EINVAL. */
 export function attribute(file: string): string {
   try {
     return readFileSync(file, "utf8").trim();

@@ -18,7 +18,7 @@ export type FixedMemory = Pick<MappedMemory, "address" | "length">;
 export interface MemoryRegion {
   /** The remote key. */
   readonly key: bigint;
-  /** The remote address of its first byte: a virtual address, or 0 if the provider uses offsets. */
+  /** The remote address of the region's first byte: a virtual address, or 0 if the provider uses offsets. */
   readonly base: bigint;
   readonly memory: FixedMemory;
   /** The local descriptor, or null if the provider needs none. */
@@ -53,7 +53,7 @@ export interface TargetLink {
 
 export interface FabricEndpoint {
   readonly device: FabricDevice;
-  /** Readable when there may be completions. null: there is no descriptor, so busy-poll. */
+  /** A descriptor that is readable when there may be completions. null: there is no descriptor, so busy-poll. */
   readonly waitFd: number | null;
   /** Remote operations progress without the target calling poll(). */
   readonly isPassive: boolean;
@@ -61,9 +61,15 @@ export interface FabricEndpoint {
   insert(name: Uint8Array): InsertedPeer;
   /** Initiator: removes a target, and ends its operations in flight. */
   remove(peer: bigint): void;
-  /** Target: access to its registered memory for one more initiator. `nodeIp`: that one's end of the TLS connection. @throws Error */
+  /**
+   * Target: creates access to its registered memory for one more initiator. `nodeIp`: that initiator's end of the TLS connection.
+   * @throws Error
+   */
   link(nodeIp: string | null): TargetLink;
-  /** For this endpoint's own operations ("local"), or for peers' ("remote"). @throws Error; PinningError where RLIMIT_MEMLOCK is too low */
+  /**
+   * Registers memory for this endpoint's own operations ("local"), or for peers' ("remote").
+   * @throws Error; PinningError where RLIMIT_MEMLOCK is too low
+   */
   register(memory: FixedMemory, use: "local" | "remote"): MemoryRegion;
   /**
    * Starts writing `length` bytes at `offset` of `from` to a peer's memory. Returns false if the queue is full: poll() first. The bytes
@@ -85,7 +91,7 @@ type EitherRole = "device" | "waitFd" | "register" | "poll" | "mayWait" | "close
 
 /** The client's end. */
 export interface TargetEndpoint extends Pick<FabricEndpoint, EitherRole | "isPassive" | "link"> {
-  /** Its memory changes only during poll(), so the thread can use received bytes in place. */
+  /** Whether the endpoint's memory changes only during poll(), so the thread can use received bytes in place. */
   readonly writesOnlyInPoll?: boolean;
 }
 

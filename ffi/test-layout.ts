@@ -30,14 +30,20 @@ async function run(command: string[], input = ""): Promise<string> {
   return out;
 }
 
-/** By process.arch. Debian's headers of libfuse, libfabric, libibverbs and librados are the same files on both. */
+/**
+ * The compiler and runner of each architecture, by process.arch. Debian's headers of libfuse, libfabric, libibverbs and librados are the
+ * same files on both.
+ */
 const TOOLCHAINS = {
   x64: { compiler: ["x86_64-linux-gnu-gcc"], runner: [] },
   arm64: { compiler: ["aarch64-linux-gnu-gcc", "-static"], runner: ["qemu-aarch64-static"] },
 } as const;
 export type Architecture = keyof typeof TOOLCHAINS;
 
-/** As compiledFor(), for layouts that both architectures share. @throws Error when a value differs between them. */
+/**
+ * The values that the compiler gives to the expressions, for layouts that both architectures share.
+ * @throws Error when a value differs between them.
+ */
 export async function compiled(include: string, wanted: Iterable<string>, flags: string[] = []): Promise<Map<string, bigint>> {
   const list = [...wanted];
   const x64 = await compiledFor("x64", include, list, flags);

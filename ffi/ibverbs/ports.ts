@@ -13,11 +13,11 @@ const IPOIB_ADDRESS = /^[0-9a-f]{24}([0-9a-f]{16})$/;
 
 export interface RdmaPort {
   readonly device: string;
-  /** From 1. */
+  /** The port's number on its device, counted from 1. */
   readonly port: number;
-  /** In the port's table. */
+  /** The index of the address in the port's GID table. */
   readonly gidIndex: number;
-  /** In the port's P_Key table. */
+  /** The index of the partition in the port's P_Key table. */
   readonly pkeyIndex: number;
   readonly linkLayer: "InfiniBand" | "Ethernet";
   /** The port's rate in Gb/s. 0: unknown. */
@@ -53,19 +53,19 @@ export function rdmaPorts(source: string | null, pkey: number | null = null, mac
   return found.sort((a, b) => comparePorts(b, a) || a.device.localeCompare(b.device, "en", { numeric: true }) || a.port - b.port);
 }
 
-/** As `rdmaPorts` takes it: mlx5_0, mlx5_0:2. */
+/** A port's name as `rdmaPorts` takes it: mlx5_0, mlx5_0:2. */
 export function portName({ device, port }: Pick<RdmaPort, "device" | "port">): string {
   return port === 1 ? device : `${device}:${port}`;
 }
 
-/** Above 0: `a` is the better one. */
+/** Compares two ports. The result is above 0 if `a` is the better one. */
 export function comparePorts(a: RdmaPort, b: RdmaPort): number {
   const isInfiniBand = ({ linkLayer }: RdmaPort) => Number(linkLayer === "InfiniBand");
   return isInfiniBand(a) - isInfiniBand(b) || Number(a.isNear) - Number(b.isNear) || a.gbps - b.gbps;
 }
 
 interface Ipoib {
-  /** 16 hexadecimal digits. */
+  /** The port GUID, as 16 hexadecimal digits. */
   readonly guid: string;
   readonly pkey: number | null;
 }
@@ -106,7 +106,10 @@ function roceGid(gids: readonly Gid[], address: string | null): number | null {
   return fitting.sort((a, b) => rank(b) - rank(a) || a.index - b.index)[0]?.index ?? null;
 }
 
-/** Full membership is preferred: two limited members can't reach each other. null: the port is not in the partition. */
+/**
+ * The partition's index in the port's P_Key table. Full membership is preferred: two limited members can't reach each other. null: the port
+ * is not in the partition.
+ */
 function pkeyIndexOf(port: string, pkey: number | null): number | null {
   if (pkey === null) return 0;
   const table = entries(join(port, "pkeys"));

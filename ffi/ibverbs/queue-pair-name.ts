@@ -11,15 +11,15 @@ const READS_MAX = 255;
 
 export interface QueuePairName {
   readonly number: number;
-  /** The first packet sequence number that it sends. */
+  /** The first packet sequence number that the queue pair sends. */
   readonly psn: number;
   readonly lid: number;
-  /** IBV_MTU_*. */
+  /** The MTU, as an IBV_MTU_* value. */
   readonly mtu: number;
   readonly isEthernet: boolean;
-  /** Its port needs a global route header on InfiniBand too (IBV_QPF_GRH_REQUIRED). Older releases send 0 here and ignore it. */
+  /** Whether the port needs a global route header on InfiniBand too (IBV_QPF_GRH_REQUIRED). Older releases send 0 here and ignore it. */
   readonly needsGrh: boolean;
-  /** The concurrent RDMA reads that it accepts from its peer. */
+  /** The concurrent RDMA reads that the queue pair accepts from its peer. */
   readonly reads: number;
   readonly gid: Uint8Array;
 }

@@ -11,12 +11,12 @@ import { PSN_MASK, type QueuePairName } from "./queue-pair-name.ts";
 const ACK_TIMEOUT = 14;
 const RETRIES = 7;
 const RNR_TIMER = 12;
-/** For routed RoCE v2. */
+/** The hop limit of packets, which matters for routed RoCE v2. */
 const HOP_LIMIT = 64;
 
 /** The settings that all queue pairs of a port share. */
 export interface QueuePairPort {
-  /** From 1. */
+  /** The port's number on its device, counted from 1. */
   readonly port: number;
   readonly gidIndex: number;
   readonly pkeyIndex: number;
@@ -76,7 +76,10 @@ export class QueuePair {
     });
   }
 
-  /** Ready to receive from the peer (RTR): all that a target needs. @throws VerbsError; Error when the peer can't be reached from here */
+  /**
+   * Makes the queue pair ready to receive from the peer (RTR): all that a target needs.
+   * @throws VerbsError; Error when the peer can't be reached from here
+   */
   readyToReceive(peer: QueuePairName): void {
     const { port, gidIndex, serviceLevel, trafficClass, attributes } = this.#port;
     if (peer.isEthernet !== attributes.isEthernet) throw new Error("the peer is on another kind of network (InfiniBand, RoCE)");
@@ -108,7 +111,7 @@ export class QueuePair {
     });
   }
 
-  /** RTS, after readyToReceive(). @throws VerbsError */
+  /** Makes the queue pair ready to send (RTS). Call it after readyToReceive(). @throws VerbsError */
   readyToSend(peer: QueuePairName): void {
     const mask =
       layout.IBV_QP_STATE |

@@ -37,7 +37,10 @@ const REQUESTS = 2;
 /** Bytes read back after a write. */
 const FLUSH_BYTES = 8;
 const ENOMEM = 12;
-/** One for each connection, which the node's admission control limits first. Adapters have several times as many queue pairs. */
+/**
+ * Limit on peers. There is one for each connection, which the node's admission control limits first. Adapters have several times as many
+ * queue pairs.
+ */
 const PEERS_MAX = 65_536;
 
 const REQUESTS_BYTES = REQUESTS * layout.ibv_send_wr.SIZE;
@@ -67,7 +70,7 @@ export interface RcOptions {
   readonly role: "initiator" | "target";
   /** Limit on concurrent operations. */
   readonly operations: number;
-  /** Of the packets that this side sends; default 0. */
+  /** The service level of the packets that this side sends. Default: 0. */
   readonly serviceLevel?: number;
   readonly trafficClass?: number;
 }

@@ -21,7 +21,7 @@ const { symbols } = dlopen("libc.so.6", {
   eventfd: { args: ["u32", "int"], returns: "int" },
 });
 
-/** It lasts as long as the process. */
+/** A kernel AIO context, which lasts as long as the process. */
 export class AioContext {
   /** An eventfd(2) that becomes readable when a read has completed. */
   readonly eventFd: number;

@@ -26,7 +26,7 @@ const { __errno_location, alarm, execve, fcntl, sigaction, signal, sigprocmask, 
 
 const { SIGALRM, SIGHUP, SIGINT, SIGTERM, SIGUSR1 } = constants.signals;
 const HELD = [SIGALRM, SIGHUP, SIGINT, SIGTERM, SIGUSR1];
-/** More than a struct sigaction, which is only saved and restored here. */
+/** More bytes than a struct sigaction, which is only saved and restored here. */
 const SIGACTION_MAX_BYTES = 256;
 /** A struct timespec of zero. */
 const NO_WAIT = new BigInt64Array(new ArrayBuffer(2 * BigInt64Array.BYTES_PER_ELEMENT));

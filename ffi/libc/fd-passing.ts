@@ -98,7 +98,7 @@ export function sendDescriptors(path: string, fds: readonly number[], text: stri
 
 export interface DescriptorMessage {
   readonly text: string;
-  /** Close-on-exec. The caller owns them. */
+  /** The received descriptors, which are close-on-exec. The caller owns them. */
   readonly fds: readonly number[];
 }
 
@@ -129,7 +129,7 @@ export class DescriptorSocket implements Disposable {
     return null;
   }
 
-  /** null: none is queued. @throws LibcError */
+  /** Returns the next message, or null if none is queued. @throws LibcError */
   receiveMessage(): DescriptorMessage | null {
     for (;;) {
       using memory = newMessage(TEXT_MAX_BYTES, CONTROL_BYTES);

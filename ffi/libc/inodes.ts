@@ -48,7 +48,10 @@ const libc = dlopen("libc.so.6", {
   strerror: { args: ["int"], returns: "cstring" },
 }).symbols;
 
-/** For results. Its size is the limit of an extended attribute, and of the list of their names (linux/limits.h). */
+/**
+ * The buffer for the results of system calls. Its size is the limit of an extended attribute, and of the list of their names
+ * (linux/limits.h).
+ */
 const result = Buffer.alloc(65_536);
 
 interface Timespec {
@@ -57,14 +60,14 @@ interface Timespec {
 }
 
 export interface InodeStatus {
-  /** "MAJOR:MINOR" */
+  /** The device that holds the file, as "MAJOR:MINOR". */
   readonly device: string;
   readonly ino: bigint;
   readonly mode: number;
   readonly nlink: number;
   readonly uid: number;
   readonly gid: number;
-  /** In the kernel's encoding of 32 bits, which mknod(2) and FUSE use. */
+  /** A special file's device number, in the kernel's encoding of 32 bits, which mknod(2) and FUSE use. */
   readonly rdev: number;
   readonly size: number;
   readonly blocks: number;
@@ -90,7 +93,10 @@ function timeAt(at: number): Timespec {
   return { sec: int64At(at), nsec: result.readUInt32LE(at + 8) };
 }
 
-/** Of a name in a directory, or of `fd` itself if the name is empty. Follows no link. null: it does not exist. @throws LibcError */
+/**
+ * The status of a name in a directory, or of `fd` itself if the name is empty. Follows no link. null: it does not exist.
+ * @throws LibcError
+ */
 export function statAt(fd: number, name: string): InodeStatus | null {
   if (libc.statx(fd, cString(name), AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH, STATX_BASIC_STATS, result) < 0) {
     const code = errno();

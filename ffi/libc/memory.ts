@@ -3,7 +3,7 @@ import { addresses, adviseHugePages, adviseUnneeded, asPointer, mapAnonymous, pa
 
 /** A huge page of x86_64, and of aarch64 with pages of 4 KiB. */
 export const HUGE_PAGE_BYTES = 2 * 1024 * 1024;
-/** Every page size divides it. */
+/** A multiple of every page size. */
 const PAGE_MAX_BYTES = 64 * 1024;
 
 /**

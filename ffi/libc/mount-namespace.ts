@@ -21,7 +21,7 @@ interface View {
   readonly root: number;
 }
 
-/** null: the process has ended, or is another user's. */
+/** Opens a process's mount namespace and root directory. Returns null if the process has ended, or is another user's. */
 function openView(pid: number | "self", opened: DisposableStack): View | null {
   const open = (name: string): number => opened.adopt(openSync(`/proc/${pid}/${name}`, "r"), closeSync);
   try {

@@ -21,7 +21,7 @@ const { symbols } = dlopen("libc.so.6", {
 
 export interface DirectoryEntry {
   readonly name: string;
-  /** "unknown": the filesystem does not tell, so the caller must stat it. */
+  /** The entry's file type. "unknown": the filesystem does not tell, so the caller must stat it. */
   readonly type: "file" | "directory" | "other" | "unknown";
 }
 

@@ -29,7 +29,7 @@ let libc: ReturnType<typeof load> | undefined;
 
 /** Main thread only: the library is opened with the first call. */
 export class SharedMemory implements Disposable {
-  /** Close-on-exec, and may be passed to other processes. close() closes it. */
+  /** The memory's descriptor, which is close-on-exec and may be passed to other processes. close() closes it. */
   readonly fd: number;
   readonly bytes: Buffer;
   readonly view: DataView;

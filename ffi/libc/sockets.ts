@@ -88,7 +88,7 @@ function enable(fd: number, level: number, option: number): void {
 function openSocket(address: Buffer, prepare: (fd: number) => void): number {
   const fd = check("socket", libc().socket(address.readUInt16LE(0), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
   try {
-    // Accepted sockets inherit it.
+    // Accepted sockets inherit TCP_NODELAY.
     enable(fd, IPPROTO_TCP, TCP_NODELAY);
     prepare(fd);
     return fd;
@@ -155,7 +155,7 @@ export function sendFile(fd: number, file: number, position: number, length: num
 
 /** An edge-triggered set of sockets: each is reported once whenever it has become readable or writable. */
 export class Epoll {
-  /** Readable while ready() would report a socket. */
+  /** The epoll descriptor, which is readable while ready() would report a socket. */
   readonly fd = check("epoll_create1", libc().epoll_create1(O_CLOEXEC));
   readonly #events = new Uint32Array(EVENTS_MAX * EVENT_WORDS);
 
@@ -171,7 +171,7 @@ export class Epoll {
     libc().epoll_ctl(this.fd, EPOLL_CTL_DEL, socket, null);
   }
 
-  /** Never blocks. */
+  /** Reports the sockets that have become ready. Never blocks. */
   ready(): number[] {
     const sockets: number[] = [];
     const count = libc().epoll_wait(this.fd, this.#events, EVENTS_MAX, 0);

@@ -27,15 +27,15 @@ const POSIX_SPAWN_SETSIGDEF = 0x04;
 const POSIX_SPAWN_SETSIGMASK = 0x08;
 const WNOHANG = 1;
 const PR_SET_CHILD_SUBREAPER = 36;
-/** More than glibc's posix_spawnattr_t (336), posix_spawn_file_actions_t (80) and sigset_t (128) need. */
+/** More bytes than glibc's posix_spawnattr_t (336), posix_spawn_file_actions_t (80) and sigset_t (128) need. */
 const OPAQUE_BYTES = 512;
 
 export interface SpawnOptions {
-  /** The first is looked up in PATH. */
+  /** The command and its arguments. The command is looked up in PATH. */
   readonly argv: readonly Uint8Array[];
-  /** NAME=VALUE */
+  /** The environment, as NAME=VALUE entries. */
   readonly env: readonly Uint8Array[];
-  /** Default: this process's. */
+  /** The descriptor for the child's standard input. Default: this process's standard input. */
   readonly stdin?: number;
   /** Signals that stay pending in the child. */
   readonly blocked?: readonly number[];
@@ -99,7 +99,7 @@ export function setCloseOnExec(fd: number, isClosed: boolean): void {
   libc.fcntl(fd, F_SETFD, isClosed ? FD_CLOEXEC : 0);
 }
 
-/** Both ends are close-on-exec. @throws LibcError */
+/** Creates a pipe whose ends are close-on-exec. @throws LibcError */
 export function createPipe(): { readonly readEnd: number; readonly writeEnd: number } {
   const ends = new Int32Array(2);
   if (libc.pipe(ends) !== 0) {

@@ -5,7 +5,7 @@ import { timex } from "./layout.ts";
 /** sys/timex.h */
 const STA_UNSYNC = 0x40;
 
-/** null: the kernel does not say. */
+/** Whether the clock follows a time server, or null if the kernel does not say. */
 export function isClockSynchronized(): boolean | null {
   const library = dlopen("libc.so.6", { adjtimex: { args: ["ptr"], returns: "int" } });
   try {

@@ -64,10 +64,10 @@ export type InlineName = keyof typeof SIGNATURES;
 export class Libfabric {
   /** fi_version(): major and minor. */
   readonly version: string;
-  /** The lower of the library's and ours. */
+  /** The API version in use: the lower of the library's and ours. */
   readonly #apiVersion: number;
   readonly #symbols: ReturnType<typeof dlopen<typeof SYMBOLS>>["symbols"];
-  /** By function and address. Providers have one function each for all of their objects. */
+  /** The bound inline functions, by name and address. Providers have one function each for all of their objects. */
   readonly #functions = new Map<string, (...args: Args) => number | bigint | null>();
 
   /** @throws Error when there is no such library, or it is too old */

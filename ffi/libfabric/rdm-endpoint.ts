@@ -33,13 +33,13 @@ const AV_COUNT = 64;
 const ERROR_TEXT_BYTES = 256;
 const NO_NAME = new Uint8Array();
 
-/** Read back after a write where the provider does not confirm delivery. */
+/** The bytes that are read back after a write where the provider does not confirm delivery. */
 const READ_BACK_BYTES = 8;
 /** Offsets of a message's parts after its struct fi_msg_rma. */
 const MESSAGE = { iov: 64, descriptor: 80, target: 88, SIZE: 112 };
 
 export interface EndpointOptions {
-  /** As in fi_info(7): "net", "tcp;ofi_rxm", "shm", "verbs;ofi_rxm", "cxi". */
+  /** The provider's name, as in fi_info(7): "net", "tcp;ofi_rxm", "shm", "verbs;ofi_rxm", "cxi". */
   readonly provider: string;
   /** Local address to use (an IP address, or whatever the provider resolves); null: the provider's choice. */
   readonly source: string | null;
@@ -50,8 +50,8 @@ export interface EndpointOptions {
   /** The authorization key for a domain, in the provider's format; null: the provider's choice. */
   readonly authKey?: ((domain: string) => Uint8Array) | null;
   /**
-   * For providers that accept FI_DELIVERY_COMPLETE but complete a write once the peer's adapter has it: the write ends with a read of its last
-   * bytes, which can't overtake it on the way to memory.
+   * Whether a write ends with a read of its last bytes, which can't overtake it on the way to memory. This is for providers that accept
+   * FI_DELIVERY_COMPLETE but complete a write once the peer's adapter has it.
    */
   readonly readsAfterWrite?: boolean;
 }
@@ -64,7 +64,7 @@ interface ReadBack {
   readonly key: bigint;
   /** The write has completed, and the read is to be started. */
   isDue: boolean;
-  /** Its peer was removed: the address may be another peer's by now. */
+  /** Whether the write's peer was removed: the address may be another peer's by now. */
   isOrphan: boolean;
 }
 
@@ -136,12 +136,12 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
   readonly mrMode: number;
   /** The longest operation, in bytes. */
   readonly maxBytes: number;
-  /** Its address, for peers. */
+  /** The endpoint's address, for peers. */
   readonly name: Uint8Array;
-  /** Readable when there may be completions. null: the provider has no descriptor, so busy-poll. */
+  /** A descriptor that is readable when there may be completions. null: the provider has no descriptor, so busy-poll. */
   readonly waitFd: number | null;
   readonly #lib: Libfabric;
-  /** In the order in which they were opened. */
+  /** The open libfabric objects, in the order in which they were opened. */
   readonly #handles: Pointer[] = [];
   readonly #regions = new Set<Pointer>();
   readonly #info: Pointer;
@@ -155,7 +155,7 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
   readonly #entries = new MappedMemory(COMPLETIONS_PER_READ * layout.fi_cq_msg_entry.SIZE);
   /** A struct fi_msg_rma and what it points to; read when an operation starts. */
   readonly #message = new MappedMemory(MESSAGE.SIZE);
-  /** Oversized, because later versions of the library append members. */
+  /** The buffer for a failed completion. It is oversized, because later versions of the library append members. */
   readonly #failure = new MappedMemory(2 * layout.fi_cq_err_entry.SIZE);
   /** The argument of fi_trywait. */
   readonly #waited: BigUint64Array;
@@ -163,11 +163,14 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
   /** Bits of a key that we choose. */
   readonly #keyBits: number;
   readonly #readBackMemory = new MappedMemory(READ_BACK_BYTES);
-  /** null: the provider confirms delivery. */
+  /** The registered memory that read-backs go to, or null if the provider confirms delivery. */
   readonly #readBackRegion: MemoryRegion | null;
-  /** By operation, until the read has started. */
+  /** The read-back of each write, by operation number, until the read has started. */
   readonly #readBacks = new Map<number, ReadBack>();
-  /** By name. A client's endpoint may come over two connections at once, and providers differ in how they treat a duplicate. */
+  /**
+   * The handles of inserted peers, by name. A client's endpoint may come over two connections at once, and providers differ in how they
+   * treat a duplicate.
+   */
   readonly #inserted = new Map<string, bigint>();
   readonly #peers = new Map<bigint, { readonly name: string; uses: number }>();
   #closed = false;

@@ -9,7 +9,7 @@ export const fuse_lowlevel_ops = { init: 0 } as const;
 /** The table's size in 3.10, where `lseek` is its last member. */
 export const fuse_lowlevel_ops_size = 352;
 
-/** Grew inside its reserved words (capable_ext, want_ext in 3.17): these members and the size stayed. */
+/** This struct grew inside its reserved words (capable_ext, want_ext in 3.17): these members and the size stayed. */
 export const fuse_conn_info = {
   SIZE: 128,
   proto_major: 0,
@@ -36,7 +36,10 @@ export const iovec = { SIZE: 16, iov_base: 0, iov_len: 8 } as const;
 /** poll.h */
 export const pollfd = { SIZE: 8, fd: 0, events: 4, revents: 6 } as const;
 
-/** Only in headers of 3.17 and later: what fuse_session_new_versioned wants (major, minor, hotfix, padding as uint32_t). */
+/**
+ * The size of the version that fuse_session_new_versioned takes (major, minor, hotfix, padding as uint32_t). Only headers of 3.17 and later
+ * have it.
+ */
 export const libfuse_version_size = 16;
 
 /** fuse_conn_info.want and .capable (fuse_common.h). Not the kernel's INIT flags: bits 19 and 20 differ. */

@@ -18,7 +18,7 @@ export const fuse_init_in_ext = { flags2: 16, SIZE: 64 } as const;
 export const fuse_init_out_passthrough = { max_stack_depth: 36 } as const;
 /** fuse_open_out.open_flags */
 export const FOPEN_PASSTHROUGH = 1 << 7;
-/** In fuse_open_out, int32. */
+/** The offset of the backing id, an int32, in fuse_open_out. */
 export const fuse_open_out_passthrough = { backing_id: 12 } as const;
 
 const fuse_backing_map = { SIZE: 16, fd: 0, flags: 4, padding: 8 } as const;

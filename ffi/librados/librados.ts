@@ -51,7 +51,7 @@ export type RadosSymbols = ReturnType<typeof dlopen<typeof SYMBOLS>>["symbols"];
 /** A failed librados call, with its name and errno. */
 export class RadosError extends Error {
   override readonly name = "RadosError";
-  /** Positive. */
+  /** The errno, as a positive number. */
   readonly errno: number;
 
   constructor(call: string, errno: number) {

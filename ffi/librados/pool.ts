@@ -13,9 +13,9 @@ const RESPONSE_BYTES = 32;
 const RESPONSE = { size: 0, mtime: 8, bytesRead: 16, statResult: 24, readResult: 28 };
 
 export interface RadosOutcome {
-  /** 0, or a negative errno. */
+  /** The operation's result: 0, or a negative errno. */
   readonly result: number;
-  /** For reads: the bytes read, and the object's size. */
+  /** The bytes that a read has returned. `size` is then the object's size. */
   readonly bytesRead: number;
   readonly size: number;
   readonly mtimeSeconds: number;
@@ -39,7 +39,7 @@ export class RadosOperation {
     return this.#symbols.rados_aio_is_complete(this.#completion) !== 0;
   }
 
-  /** To be called once, when it is complete. */
+  /** Returns the operation's outcome. Call it once, when the operation is complete. */
   finish(): RadosOutcome {
     const result = this.#symbols.rados_aio_get_return_value(this.#completion);
     const number = (offset: number): number => (result < 0 ? 0 : Number(this.#response?.getBigUint64(offset, true) ?? 0));
@@ -70,7 +70,10 @@ export class RadosPool implements Disposable {
     this.#freeResponses = Array.from({ length: operationsMax }, (_, i) => i * RESPONSE_BYTES);
   }
 
-  /** False once the pool is deleted, even if a new one has its name. Looks the pool's id up in the client's copy of the OSD map. */
+  /**
+   * Whether the pool exists. False once it is deleted, even if a new one has its name. Looks the pool's id up in the client's copy of the
+   * OSD map.
+   */
   get exists(): boolean {
     // The buffer is too small for the name, so an existing pool gives ERANGE.
     return this.#symbols.rados_ioctx_get_pool_name(this.#ioctx, new Uint8Array(1), 0) !== -constants.errno.ENOENT;
@@ -104,7 +107,7 @@ export class RadosPool implements Disposable {
     return new RadosOperation(symbols, completion, null, () => symbols.rados_release_write_op(op));
   }
 
-  /** False at the limit of concurrent reads. */
+  /** Whether another read fits under the limit of concurrent reads. */
   get mayRead(): boolean {
     return this.#freeResponses.length > 0;
   }
