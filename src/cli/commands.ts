@@ -49,7 +49,7 @@ import { registerTrash } from "./trash/command.ts";
 import { registerUmount } from "./umount/command.ts";
 import { registerWarmup } from "./warmup/command.ts";
 
-/** In the order of `kiseki --help`. Tests find the commands under headings that end in "commands:". */
+/** The commands by heading, in the order of `kiseki --help`. Tests find the commands under headings that end in "commands:". */
 const GROUPS = {
   "Mount commands:": [registerMount, registerUmount, registerFlush, registerRun, registerTrash, registerCsi],
   "Data commands:": [registerSync, registerLs, registerCat, registerCompact],

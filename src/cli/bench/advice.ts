@@ -10,7 +10,7 @@ interface Rule {
 const NODE_DISK = "the node's disk is slow or busy; check its fsync latency";
 const WAY = "each operation waits for the node; check the round trip with kiseki transports, and the CPU load of both machines";
 
-/** By measurement. A mount of a node with an SSD in the next rack meets every threshold. */
+/** The threshold and the advice for each measurement. A mount of a node with an SSD in the next rack meets every threshold. */
 const RULES: ReadonlyMap<string, Rule> = new Map([
   ["write a big file, with fsync", { bound: 100, why: `the network is the bottleneck, or ${NODE_DISK}` }],
   ["read it again", { bound: 200, why: "the file was not cached; raise cache_l1_max, or put cache_dir on a fast disk" }],
@@ -23,7 +23,7 @@ const RULES: ReadonlyMap<string, Rule> = new Map([
   ["delete them", { bound: 300, why: WAY }],
 ]);
 
-/** null: the result is not slow. */
+/** The likely cause of a slow result, or null if the result is not slow. */
 export function adviceFor({ what, unit, value }: Measure): string | null {
   const rule = RULES.get(what);
   if (rule === undefined) return null;

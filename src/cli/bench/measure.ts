@@ -6,7 +6,7 @@ import { forEachConcurrently } from "#common/async/concurrently.ts";
 
 const MIB = 1024 ** 2;
 const SMALL_BYTES = 4_096;
-/** Typical for sequential I/O. */
+/** This block size is typical for sequential I/O. */
 const BLOCK_BYTES = 1 * MIB;
 /** Concurrent operations on small files. */
 const AT_ONCE = 8;
@@ -39,7 +39,7 @@ export async function measure(directory: string, work: Work): Promise<void> {
 }
 
 async function bigFile(path: string, { bigBytes, stop, onMeasure }: Work): Promise<void> {
-  // Random, and different in each block, so that nothing is deduplicated.
+  // The data is random, and different in each block, so that nothing is deduplicated.
   const block = Buffer.from(crypto.getRandomValues(new Uint8Array(65_536)));
   const buffer = Buffer.concat(Array.from({ length: BLOCK_BYTES / block.length }, () => block));
   const through = async (flags: string, step: (file: FileHandle, at: number) => Promise<unknown>): Promise<number> =>

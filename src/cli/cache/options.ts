@@ -2,7 +2,7 @@
 
 export interface CacheStatsOptions {
   readonly json?: boolean;
-  /** true: every two seconds. */
+  /** The refresh interval; true means every two seconds. */
   readonly watch?: string | true;
 }
 

@@ -26,7 +26,7 @@ async function statsOf(entries: readonly RuntimeEntry[]): Promise<ReportedStats[
     const entry = entries[i];
     if (result.status === "fulfilled" || entry === undefined) continue;
     if (responses.length === 0) throw result.reason;
-    // It may have exited since it was listed.
+    // The mount may have exited since it was listed.
     if (isRunning(entry)) process.exitCode = reportFailure(failureOf(result.reason));
   }
   return responses;

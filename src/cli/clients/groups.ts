@@ -5,9 +5,9 @@ import type { GROUPINGS } from "./options.ts";
 export type Grouping = Exclude<(typeof GROUPINGS)[number], "client">;
 
 export interface Group {
-  /** Empty for the clients without a label. */
+  /** The group's name, which is empty for the clients without a label. */
   readonly name: string;
-  /** null for a host, which several tenants can share. */
+  /** The group's tenant, or null for a host, which several tenants can share. */
   readonly tenant: string | null;
   readonly clients: number;
   readonly rates: Rates;

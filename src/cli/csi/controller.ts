@@ -14,9 +14,9 @@ import { humanBytes } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { ControllerOptions } from "./controller-options.ts";
 
-/** As for `namespace delete --keep`. */
+/** The longest retention of a deleted volume, as for `namespace delete --keep`. */
 const KEEP_MAX_DAYS = 3_650;
-/** Timers end at 24 days. */
+/** A grant's times are limited because timers end at 24 days. */
 const GRANT_TIME_MAX_DAYS = 21;
 
 function durationMs(flag: string, text: string, minSeconds: number, maxDays: number): number {

@@ -16,7 +16,7 @@ import { progressText, RateMeter } from "../stage/progress.ts";
 import type { NodePluginOptions } from "./node-options.ts";
 import { survivalSettings } from "./survival-options.ts";
 
-/** The plugin sets these for each mount, or they could be right for one mount only. */
+/** The plugin sets these options for each mount, or they could be right for one mount only. */
 const PLUGINS_OWN: readonly MountOptionName[] = [
   ...(["data_addr", "tenant", "namespace", "snapshot", "subdir", "credentials", "credentials_command", "root_squash"] as const),
   ...(["cache_dir", "cache_dir_max", "cache_pool_id", "metrics", "http", "pid_file", "log_file", "holder"] as const),

@@ -5,7 +5,7 @@ import { parseSeconds } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { SurvivalSettings } from "#csi/holder/survival.ts";
 
-/** Longer than any grace period of a pod, and within the range of a timer. */
+/** The largest stop timeout is longer than any grace period of a pod, and within the range of a timer. */
 const STOP_TIMEOUT_MAX_MS = 86_400_000;
 
 export interface SurvivalOptions {

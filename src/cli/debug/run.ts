@@ -51,7 +51,7 @@ export async function debugCommand(text: string, options: DebugOptions): Promise
   else reportOut(path, `kiseki: ${nameOfOut(path)}: ${parts.size} files, ${humanBytes(archive.length)}; review it before you share it\n`);
 }
 
-/** null: unreadable. */
+/** The file's text, or null if it is unreadable. */
 function readText(path: string): string | null {
   try {
     return readFileSync(path, "utf8");

@@ -2,7 +2,10 @@
 
 /** A quoted path, which may contain any character. */
 const QUOTED_PATTERN = /(["'`])\/.*?\1/g;
-/** From a slash to a space or closing delimiter. A slash after a letter or digit, as in "1/s" or "text/plain", starts no path. */
+/**
+ * Matches a path from a slash to a space or closing delimiter. A slash after a letter or digit, as in "1/s" or "text/plain", starts no
+ * path.
+ */
 const PATH_PATTERN = /(?<![A-Za-z0-9])\/[^\s"'`,;)\]}]+/g;
 const NAME_FIELDS = new Set(["name", "path", "file", "folder", "directory", "dataset", "target", "from", "to", "mountpoint"]);
 const HIDDEN = "/...";

@@ -7,7 +7,7 @@ export interface OwnerUsage extends Totals {
   readonly path: string;
   readonly kind: "user" | "group";
   readonly id: number;
-  /** null: this machine does not know the id. */
+  /** The owner's name, or null if this machine does not know the id. */
   readonly name: string | null;
 }
 

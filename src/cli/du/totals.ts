@@ -7,7 +7,7 @@ const BLOCK_BYTES = 512;
 export interface Totals {
   /** Apparent size. */
   bytes: number;
-  /** Without holes. */
+  /** The size without holes. */
   storedBytes: number;
   /** Whole chunks, and the records that map them. Measured and shown only with --physical. */
   physicalBytes: number;
@@ -17,7 +17,7 @@ export interface Totals {
 
 export const NOTHING: Readonly<Totals> = { bytes: 0, storedBytes: 0, physicalBytes: 0, files: 0, folders: 0 };
 
-/** Of the entry itself, without those below it. */
+/** The totals of the entry itself, without those below it. */
 export function totalsOf({ stat, physicalBytes = 0 }: MeasuredEntry): Totals {
   if (stat.isDirectory()) return { ...NOTHING, folders: 1 };
   return { bytes: stat.size, storedBytes: stat.blocks * BLOCK_BYTES, physicalBytes, files: 1, folders: 0 };

@@ -20,7 +20,7 @@ import { findSnapshot, type Target, withTarget } from "../snapshot/target.ts";
 import type { FsckOptions } from "./options.ts";
 import { check, type Naming } from "./run.ts";
 
-/** For the client that only resolves the path or creates lost+found. */
+/** The memory budget for the client that only resolves the path or creates lost+found. */
 const MEMORY_BYTES = 32 * MIB;
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError, FsError */

@@ -101,7 +101,7 @@ class Listing implements Printer {
     for await (const entries of entriesOf(directory, { options: this.#options, onFailure })) await this.#write(given, entries);
   }
 
-  /** Without `name`, it prints the directory itself. */
+  /** Without `name`, prints the directory itself. */
   async #printOne(given: Given, directory: Directory, name: Name | undefined): Promise<void> {
     const path = this.#options.json === true ? "" : nameOf(labelOf(given));
     const entry =

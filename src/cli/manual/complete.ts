@@ -16,7 +16,7 @@ export interface Completion {
 }
 
 const NOTHING: Completion = { candidates: [], more: "nothing" };
-/** By a value's placeholder in the command table: <file>, DIR. */
+/** The kind of completion, by a value's placeholder in the command table: <file>, DIR. */
 const BY_NAME = new Map<string, More>([
   ["file", "files"],
   ["dir", "folders"],
@@ -27,7 +27,7 @@ function takesValue(option: Option): boolean {
   return option.required || option.optional;
 }
 
-/** "file" of "--credentials <file>". */
+/** The name of an option's value, such as "file" for "--credentials <file>". */
 function valueName(option: Option): string {
   return /[<[]([^>\]]+)[>\]]/.exec(option.flags)?.[1] ?? "";
 }

@@ -8,7 +8,7 @@ import { commandsOf } from "./complete.ts";
 import { commandGroups, describedArguments, EXIT_STATUS, withRootDefaults } from "./help-parts.ts";
 
 export interface ManPage {
-  /** "kiseki-mount.1" */
+  /** The page's file name, such as "kiseki-mount.1". */
   readonly file: string;
   readonly text: string;
 }
@@ -107,7 +107,7 @@ function programPage(program: Command, commands: readonly Command[]): ManPage {
   return { file: "kiseki.1", text: `${lines.join("\n")}\n` };
 }
 
-/** For fstab and `mount -t kiseki`. */
+/** The manual page for fstab and `mount -t kiseki`. */
 function helperPage(): ManPage {
   const lines = [
     ...header("mount.kiseki", 8, "mount a kiseki namespace with mount(8) or fstab(5)"),

@@ -8,7 +8,7 @@ import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { MigrateOptions } from "./options.ts";
 
-/** For the bar: converting an inode or a name takes about as long as re-encrypting this many bytes. */
+/** The progress bar assumes that converting an inode or a name takes about as long as re-encrypting this many bytes. */
 const RECORD_COST_BYTES = 16 * 1024;
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError */

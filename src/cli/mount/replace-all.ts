@@ -10,7 +10,7 @@ import { isDead, ownOriginalMountpoints } from "../shared/mounts/find-mount.ts";
 import type { Asked } from "./replace.ts";
 import { replaceMount } from "./run.ts";
 
-/** The same upgrade may restart a local node, so an unreachable node is retried. All mounts share this timeout. */
+/** The upgrade of the mounts may restart a local node, so an unreachable node is retried. All mounts share this timeout. */
 const NODE_TIMEOUT_MS = 30_000;
 const NODE_RETRY_MS = 500;
 
@@ -36,7 +36,7 @@ export async function replaceAll(asked: Asked): Promise<void> {
   if (found === 0) process.stdout.write("kiseki: no running mount to upgrade\n");
 }
 
-/** null: the handover succeeded. */
+/** Returns the failure, or null if the handover succeeded. */
 async function tryToReplace(mountpoint: string, asked: Asked, stop: AbortSignal, nodeDeadline: number): Promise<Failure | null> {
   for (;;) {
     try {

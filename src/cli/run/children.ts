@@ -13,7 +13,7 @@ import { ownStrings } from "./inheritance.ts";
 export const CHILD_POLL_MS = 50;
 /** glibc's two internal signals, which its posix_spawn leaves ignored (nptl(7)). */
 const NPTL_SIGNALS = [32, 33];
-/** The runtime ignores these; a command expects their default action. */
+/** The runtime ignores these signals; a command expects their default action. */
 const RUNTIME_IGNORES = [constants.signals.SIGPIPE, constants.signals.SIGXFSZ, ...NPTL_SIGNALS];
 /** A mount's own processes are adopted too after a crash of one of them. They are not the command's. */
 const MOUNT_COMMANDS = ["mount-process", "mount-keeper", "mount-lister", "mount-probe", "mount-path-check"];
@@ -54,7 +54,7 @@ export async function waitForChild(pid: number): Promise<number> {
   }
 }
 
-/** null: it has exited. */
+/** A process's name, parent and group, or null if it has exited. */
 export function processInfo(pid: number): ProcessInfo | null {
   try {
     const [, name = "", state, parent, group] = /^\d+ \((.*)\) (\S) (\d+) (\d+) /s.exec(readFileSync(`/proc/${pid}/stat`, "utf8")) ?? [];

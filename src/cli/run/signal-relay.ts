@@ -34,7 +34,7 @@ interface Witness {
   readonly writeEnd: number;
 }
 
-/** null: it cannot be started, and every signal is forwarded. */
+/** Returns null if the witness cannot be started. Every signal is then forwarded. */
 function startWitness(): Witness | null {
   const { readEnd, writeEnd } = createPipe();
   try {
@@ -52,7 +52,7 @@ export function sendSignal(pid: number, signal: Signal): void {
   try {
     process.kill(pid, signal);
   } catch {
-    // It has exited, or has changed its user.
+    // The process has exited, or has changed its user.
   }
 }
 

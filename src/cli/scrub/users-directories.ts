@@ -55,7 +55,7 @@ function namesIn(path: string): string[] {
   }
 }
 
-/** null: it is not a directory, or is unreadable as in namesIn(). */
+/** The uid that owns `path`, or null if it is not a directory, or is unreadable as in namesIn(). */
 function ownerOf(path: string): number | null {
   try {
     const stat = lstatSync(path);

@@ -6,7 +6,7 @@ import { withTimeout } from "#common/async/timeout.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { START_WAIT_MS } from "#node/chunks/disk-cache/cache-directories.ts";
 
-/** Absolute paths. @throws CommandError */
+/** The cache disks as absolute paths. @throws CommandError */
 export async function cacheDisksOf(given: readonly string[]): Promise<string[]> {
   const real = new Set<string>();
   const check = async (text: string): Promise<void> => {

@@ -9,7 +9,7 @@ import type { ServeOptions } from "./options.ts";
 
 const SERVERS_MAX = 256;
 const DEFAULT_SERVERS_MAX = 16;
-/** Up to here, the node's own threads keep the CPUs busy. */
+/** Up to this many CPUs, the node's own threads keep the CPUs busy. */
 const ONE_PROCESS_CPUS_MAX = 4;
 /** A server has a main thread, and one for the object store. */
 const CPUS_PER_SERVER = 2;

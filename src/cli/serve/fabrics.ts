@@ -30,12 +30,12 @@ export async function fabricsOf(options: ServeOptions, host: string, tlsPort: nu
   );
 }
 
-/** null if the name is unknown. The TLS listener then reports that. */
+/** The host's IP address, or null if the name is unknown. The TLS listener then reports that. */
 async function addressOf(host: string): Promise<string | null> {
   return isIP(host) === 0 ? ((await lookup(host).catch(() => null))?.address ?? null) : host;
 }
 
-/** 0: any. @throws CommandError */
+/** The port for tcp-direct, or 0 for any free port. @throws CommandError */
 function tcpDirectPortOf({ tcpDirectPort }: ServeOptions, isOffered: boolean, tlsPort: number): number {
   if (tcpDirectPort === undefined) return 0;
   const refusal = (text: string): CommandError => new CommandError(ExitStatus.usage, `--tcp-direct-port ${tcpDirectPort}: ${text}`);

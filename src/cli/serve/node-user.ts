@@ -8,10 +8,10 @@ import { ownCommand, servingEnvironment } from "#common/process/lifecycle/own-co
 import { Capability, keepCapabilities } from "#ffi/libc/capabilities.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 
-/** With these, root's command line still works: its credentials, its log file, a low port and a fabric's locked memory. */
+/** With these capabilities, root's command line still works: its credentials, its log file, a low port and a fabric's locked memory. */
 const KEPT = [Capability.DAC_OVERRIDE, Capability.FOWNER, Capability.NET_BIND_SERVICE, Capability.IPC_LOCK, Capability.SYS_RESOURCE];
 
-/** False if the system refuses, as a container may. */
+/** Switches to the owner's user and group. Returns false if the system refuses, as a container may. */
 function changeUser({ uid, gid }: Owner): boolean {
   if (!keepCapabilities(KEPT)) return false;
   try {

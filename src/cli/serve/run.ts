@@ -36,7 +36,7 @@ import { becomeNodeUser } from "./node-user.ts";
 import { openPage, pageAddress } from "./open-page.ts";
 import type { ServeOptions } from "./options.ts";
 
-/** "0.0.0.0:9100", "[::]:9100", ":9100"; unlike addresses to connect to, port 0 is allowed. */
+/** Parses "0.0.0.0:9100", "[::]:9100" or ":9100". Unlike in an address to connect to, port 0 is allowed. */
 function parseListen(text: string): { host: string; port: number } {
   const match = /^(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]*))(?::(\d{1,5}))?$/.exec(text);
   const port = Number(match?.[3] ?? 9100);
@@ -89,7 +89,7 @@ function checkListen(host: string, port: number): void {
   Bun.listen({ hostname: host, port, socket: { data() {} } }).stop(true);
 }
 
-/** The same for --http. @throws CommandError */
+/** Checks that the node can listen on the address of --http. @throws CommandError */
 function checkPage(address: Address): void {
   try {
     checkListen(address.host, address.port);
@@ -136,7 +136,7 @@ function clusterOf(options: ServeOptions, host: string): StorageNodeOptions["clu
   }
 }
 
-/** undefined: the cluster's chunks are in a directory. */
+/** The address of the object store, or undefined if the cluster's chunks are in a directory. */
 function inObjectStore({ chunks }: ClusterFile): string | undefined {
   return chunks.startsWith("/") ? undefined : chunks;
 }

@@ -21,7 +21,7 @@ export function requireUtf8(text: string, option?: string): void {
   throw new CommandError(ExitStatus.usage, `${given}: not valid UTF-8; only files inside a mount can have such names, so choose another`);
 }
 
-/** USER:PASSWORD@HOST, with or without a scheme, or etcdctl's NAME:PASSWORD. */
+/** Whether an argument looks like USER:PASSWORD@HOST, with or without a scheme, or etcdctl's NAME:PASSWORD. */
 function mayHoldPassword(flag: string, text: string): boolean {
   return flag === "--etcd-user" ? text.includes(":") : /:.*@/s.test(text);
 }

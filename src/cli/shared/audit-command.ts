@@ -9,7 +9,7 @@ import { appendAuditLine } from "#node/access/audit-log.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { dataDirectoryOf } from "./connect/own-node.ts";
 
-/** These change nothing. Any other command with --data-dir or --ca is logged. */
+/** These commands change nothing. Any other command with --data-dir or --ca is logged. */
 const READERS: ReadonlySet<string> = new Set([
   "serve",
   "status",
@@ -19,7 +19,7 @@ const READERS: ReadonlySet<string> = new Set([
   "policy get",
   "policy show-effective",
 ]);
-/** Their values may hold a secret. */
+/** Matches the options whose values may hold a secret. */
 const SECRET_OPTION = /command$|^etcdUser$/i;
 
 function directoryOf({ dataDir, ca }: { dataDir?: unknown; ca?: unknown }): DataDirectory | null {

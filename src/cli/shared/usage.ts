@@ -2,7 +2,7 @@
 import { EventEmitter } from "node:events";
 import type { Command } from "commander";
 
-/** "kiseki tenant create", as it is typed. */
+/** The command as it is typed, such as "kiseki tenant create". */
 export function commandPath(command: Command): string {
   return command.parent === null ? command.name() : `${commandPath(command.parent)} ${command.name()}`;
 }
@@ -21,7 +21,7 @@ export function helpFooter(command: Command): string {
   return parts.join("").replace(/^\n+|\n+$/g, "");
 }
 
-/** A group has that of its first command. null: the command is internal. */
+/** A command's first example, or null if the command is internal. A group has the example of its first command. */
 export function firstExample(command: Command): string | null {
   const [first] = command.commands;
   if (first !== undefined) return firstExample(first);

@@ -17,7 +17,7 @@ function subcommand(parent: Command, name: string, path: string, examples: reado
   return withNodeOptions(withDataDir(command), { usesMount }).addHelpText("after", `\nExamples:\n${lines.join("\n")}`);
 }
 
-/** Those that were given. */
+/** The positional arguments that were given. */
 function argumentsOf(command: Command): string[] {
   return command.processedArgs.filter((argument) => argument !== undefined);
 }

@@ -28,11 +28,11 @@ export type Where = string | GivenLocation;
 export interface Target {
   readonly node: NodeClient;
   readonly connection: NodeOptions;
-  /** Its KEK is zeroed when the command ends. */
+  /** The KEK of these credentials is zeroed when the command ends. */
   readonly credentials: Credentials;
   /** The namespace's original name. */
   readonly ns: string;
-  /** null: the command uses no mount. */
+  /** The mount that the command names, or null if the command uses no mount. */
   readonly mount: (MountedPlace & { readonly isSnapshot: boolean }) | null;
   /** Names the namespace in a suggested command. */
   readonly argument: string;

@@ -28,17 +28,17 @@ const MEMORY_BYTES = 128 * MIB;
 export interface TreeTarget extends Target {
   /** The namespace's current name. */
   readonly namespace: string;
-  /** Those that the command names. */
+  /** The snapshots that the command names. */
   readonly snapshots: readonly Snapshot[];
-  /** From the namespace's root, without symbolic links above its last name. */
+  /** The path from the namespace's root, without symbolic links above its last name. */
   readonly path: readonly Name[];
   /** The argument names a symbolic link, and `path` is its target. */
   readonly isLinkTarget: boolean;
   /** The path, for messages. */
   readonly shown: string;
-  /** null without a mount. */
+  /** The path's place in its mount, or null without a mount. */
   readonly located: LocatedPath | null;
-  /** For a further client, which has the keys. */
+  /** The options for a further client. They include the keys. */
   readonly tool: ToolClientOptions;
 }
 

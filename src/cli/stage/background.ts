@@ -24,10 +24,10 @@ import { countdown, stageInto } from "./stage-into.ts";
 export interface DaemonOrder {
   readonly given: GivenOptions;
   readonly paths: readonly string[];
-  /** That of the locations among the arguments. null: there is none. */
+  /** The namespace of the locations among the arguments, or null if there is no location. */
   readonly namespace: string | null;
   readonly timeoutMs: number | null;
-  /** undefined: the pool that has the dataset, or a new one. */
+  /** The pool to stage into. undefined selects the pool that has the dataset, or a new one. */
   readonly pool: string | undefined;
 }
 

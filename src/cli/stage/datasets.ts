@@ -10,13 +10,13 @@ import { MIB } from "#common/protocol/limits.ts";
 import { datasetPath, locate } from "../shared/mounts/mounted-path.ts";
 import { namesLocation } from "../shared/places/syntax.ts";
 
-/** Some 10,000 paths. Each dataset keeps a database open, so a longer list is a mistake. */
+/** A list of this size has some 10,000 paths. Each dataset keeps a database open, so a longer list is a mistake. */
 const LIST_MAX_BYTES = MIB;
-/** PATH_MAX. */
+/** Linux's limit on a path (PATH_MAX). */
 const PATH_MAX_BYTES = 4_096;
 
 export interface NamedDataset {
-  /** Absolute, from the root of the mount, without a slash at the end. */
+  /** The path is absolute, from the root of the mount, without a slash at the end. */
   readonly path: string;
   /** The mount that the argument is in; null: the argument was a path from the root already. */
   readonly mount: MountEntry | null;
@@ -43,7 +43,7 @@ export function namedDataset(source: string, text: string): NamedDataset {
   return { path: normalize(text), mount: null };
 }
 
-/** Also reads pipes, whose size is not known in advance. @throws CommandError */
+/** Reads a list from a file, or from a pipe, whose size is not known in advance. @throws CommandError */
 function readList(file: string): Buffer {
   const bytes = Buffer.alloc(LIST_MAX_BYTES + 1);
   let length = 0;
@@ -70,7 +70,7 @@ export function listedDatasets(file: string): NamedDataset[] {
   return datasets;
 }
 
-/** In their order, each once. */
+/** The datasets in their order, without duplicates. */
 export function distinct(datasets: readonly NamedDataset[]): NamedDataset[] {
   const keyOf = ({ path, mount, location }: NamedDataset): string =>
     location === undefined ? `${mount?.device}\0${path}` : formatLocation(location);

@@ -22,11 +22,11 @@ interface CachedTree {
   /** Each namespace is a directory in the root. */
   readonly hasDirectories: boolean;
   readonly subdir: string;
-  /** null: it is a staging daemon. */
+  /** The mountpoint, or null for a staging daemon. */
   readonly mountpoint: string | null;
 }
 
-/** None for a mount without a pool. @throws CommandError */
+/** The tree that a mount caches. The list is empty for a mount without a pool. @throws CommandError */
 async function treeOfMount(mountpoint: string): Promise<CachedTree[]> {
   const entry = findMountIfResponsive(mountpoint)?.entry;
   const mount = mountAt(mountpoint);

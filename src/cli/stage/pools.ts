@@ -21,9 +21,9 @@ export interface ReachedPool {
 }
 
 export interface PoolFilter {
-  /** null: of all tenants. */
+  /** The tenant whose pools are selected, or null for all tenants. */
   readonly tenant: string | null;
-  /** undefined: all. */
+  /** The id of the selected pool, or undefined for all pools. */
   readonly id: string | undefined;
 }
 
@@ -55,7 +55,7 @@ export async function livePools(places: readonly PoolPlace[], onHung?: (place: P
   return asked.filter((pool) => pool !== null);
 }
 
-/** For messages: "process 17, mounted on /mnt". */
+/** Names the pool's user for messages: "process 17, mounted on /mnt". */
 export function userOf(place: PoolPlace): string {
   const record = readPoolRecord(lockPath(place.path));
   if (record === null) return "";
@@ -64,7 +64,7 @@ export function userOf(place: PoolPlace): string {
     : `process ${record.pid}, mounted on ${printable(record.mountpoint ?? "")}`;
 }
 
-/** For messages. */
+/** Names a snapshot or the live tree in a message. */
 export function treeOf(snapshot: string | null | undefined): string {
   return snapshot == null ? "the live tree" : `snapshot ${snapshot}`;
 }

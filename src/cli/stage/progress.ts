@@ -22,7 +22,7 @@ export class RateMeter {
     this.#rate = (this.#rate ?? 0) * (1 - weight) + rate * weight;
   }
 
-  /** null: fewer than two samples so far. */
+  /** The transfer rate, or null until there are two samples. */
   get bytesPerSecond(): number | null {
     return this.#rate;
   }

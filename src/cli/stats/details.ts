@@ -21,7 +21,7 @@ interface OperationRate {
 }
 
 export interface Details {
-  /** The most frequent first. */
+  /** The rates of FUSE operations, the most frequent first. */
   readonly fuse: readonly OperationRate[];
   readonly node: readonly OperationRate[];
   /** Bytes per second, counted in whole blocks. */

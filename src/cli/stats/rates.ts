@@ -10,7 +10,7 @@ export interface Sample {
 }
 
 export interface Rates {
-  /** 1 is one fully used core. */
+  /** The CPU usage, where 1 is one fully used core. */
   readonly cpu: number;
   readonly memoryBytes: number;
   readonly dirtyBytes: number;

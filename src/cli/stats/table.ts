@@ -1,7 +1,7 @@
 /** Formats rates as a table with fixed-width columns under group headings. */
 import type { Rates } from "./rates.ts";
 
-/** "1.2K", "340M": five characters at most. */
+/** Formats a number in five characters at most, such as "1.2K" or "340M". */
 export function shortNumber(value: number, base: 1_000 | 1_024): string {
   const units = ["", "K", "M", "G", "T", "P"];
   let [power, rest] = [0, value];
@@ -13,7 +13,7 @@ export function shortNumber(value: number, base: 1_000 | 1_024): string {
   return `${rest.toFixed(rest >= 9.95 || rest === 0 || (power === 0 && Number.isInteger(rest)) ? 0 : 1)}${units[power]}`;
 }
 
-/** In milliseconds, as JuiceFS has it. */
+/** Formats a duration in milliseconds, as JuiceFS does. */
 function milliseconds(seconds: number | null): string {
   if (seconds === null) return "-";
   const ms = seconds * 1_000;

@@ -15,7 +15,7 @@ const RESPONSE_TIMEOUT_MS = 5_000;
 export interface LocalNode {
   readonly pid: number;
   readonly dataDir: string;
-  /** "silent": the node does not respond. "older": its release cannot report a status. */
+  /** The node's status. "silent": the node does not respond. "older": its release cannot report a status. */
   readonly told:
     | (ResponseOf<"nodeStatus"> & {
         readonly address: string;
@@ -34,7 +34,7 @@ export async function localNodes(): Promise<LocalNode[]> {
   return await Promise.all(found.map(async ({ pid, dataDir, seenAt }) => ({ pid, dataDir, told: await ask(seenAt) })));
 }
 
-/** null: the process is not a node, or belongs to another user. */
+/** The data directory of a process, or null if the process is not a node, or belongs to another user. */
 function dataDirOf(pid: string): { pid: number; dataDir: string; seenAt: string } | null {
   try {
     const words = readFileSync(`/proc/${pid}/cmdline`, "utf8").split("\0");

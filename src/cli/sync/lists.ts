@@ -16,7 +16,7 @@ type Flag = keyof typeof LIST_MAX_MIB;
 
 interface Line {
   readonly text: string;
-  /** For messages. */
+  /** The line's source, for messages. */
   readonly origin: string;
 }
 

@@ -14,7 +14,7 @@ import { formatAddress } from "#common/protocol/address.ts";
 import { findMount, sourceOfMount } from "../shared/mounts/find-mount.ts";
 import { datasetPath, type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 
-/** `only`: the name of a source that is one file. @throws CommandError, FsError */
+/** `only` is the name of a source that is one file. @throws CommandError, FsError */
 export async function overlapsOlderMount(
   source: Endpoint,
   destination: Endpoint,
@@ -54,7 +54,7 @@ function pathBehind(located: LocatedPath, other: Location, { opened: { client } 
   return isShown && !path.includes(RESERVED_NAME) ? path : null;
 }
 
-/** Empty if the option fsname hides it. */
+/** The options in a mount's source. The map is empty if the option fsname hides the source. */
 function specOf(source: string): Map<string, string> {
   try {
     return new Map(parseMountSpec(source).map(({ name, text }) => [name, text]));

@@ -8,7 +8,7 @@ import { GRANTED_NAMESPACES_MAX } from "#common/protocol/messages/grants.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { TenantGrantOptions } from "./options.ts";
 
-/** As long as a tenant's own certificate lasts by default. */
+/** A grant lasts at most as long as a tenant's own certificate lasts by default. */
 const LIFETIME_MAX_DAYS = 3_650;
 const ENTRY = /^(?<name>[^@:]+)(?:@(?<snapshot>.+?))?(?::(?<access>ro|rw))?$/;
 

@@ -23,7 +23,7 @@ export function namespaceIn(directory: DataDirectory, tenant: string, name: stri
   return originalName(tenant, name, existing, renamed);
 }
 
-/** Only a running node knows `used`. */
+/** Formats a namespace's limits. Only a running node knows `used`. */
 export function namespaceLine(
   tenant: string,
   namespace: string,

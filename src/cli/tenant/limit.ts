@@ -84,7 +84,10 @@ async function changeHere(directory: DataDirectory, name: string, change: Limits
   }
 }
 
-/** With the CA, it issues a certificate that exists only in this command's memory. A tenant may read its own limits, and its issuer change a namespace's. */
+/**
+ * Runs `work` on a connection to the node. With the CA, it issues a certificate that exists only in this command's memory. A tenant may
+ * read its own limits, and its issuer change a namespace's.
+ */
 async function onNode<T>(
   name: string,
   options: TenantLimitOptions,
@@ -100,7 +103,7 @@ async function onNode<T>(
   return await withClient(addrs, await issueForTenant(resolve(ca), name).catch(withPki<never>), work);
 }
 
-/** Only a running node knows `used`. */
+/** Prints a tenant's limits. Only a running node knows `used`. */
 function print(name: string, limits: Limits, used: Used | null, { json }: TenantLimitOptions): void {
   if (json === true) {
     const set = Object.fromEntries(Object.entries(limits).filter(([, limit]) => limit !== null));

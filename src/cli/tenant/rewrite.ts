@@ -12,7 +12,7 @@ import type { TenantRotateOptions } from "./options.ts";
 
 /** The number of skipped inodes to list; --json lists all. */
 const NAMED_MAX = 20;
-/** About one chunk per minute. */
+/** The lowest rate is about one chunk per minute. */
 const RATE_MIN_BYTES = 64 * 1024;
 
 /** Returns bytes per second. @throws CommandError */
@@ -22,7 +22,7 @@ export function parseRate(text: string): number {
   throw new CommandError(ExitStatus.usage, `--rate ${text}: expected bytes per second, 64K or more, such as 20M`);
 }
 
-/** `isNewKey`: this command started the newest epoch. @throws CommandError, TransportError, NodeError, IntegrityError */
+/** `isNewKey` says that this command started the newest epoch. @throws CommandError, TransportError, NodeError, IntegrityError */
 export async function rewrite(
   credentials: Credentials,
   options: TenantRotateOptions,

@@ -19,7 +19,7 @@ export interface TrashEmptyOptions extends Partial<NodeOptions> {
 export interface TrashTarget {
   readonly channel: Channel;
   readonly top: Subject;
-  /** Without --to, the same as `top`. */
+  /** The destination. Without --to, it is the same as `top`. */
   readonly to: Subject;
 }
 

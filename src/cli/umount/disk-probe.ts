@@ -21,7 +21,7 @@ export class DiskProbe implements Disposable {
     this.#directory = directory;
   }
 
-  /** To be called repeatedly: starts a probe if none is running. */
+  /** Reports the disk's state, and starts a probe if none is running. Call it repeatedly. */
   check(): "well" | "unknown" | "hung" {
     if (this.#directory === null) return "well";
     const probe = this.#probe;

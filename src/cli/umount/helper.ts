@@ -88,7 +88,10 @@ async function flushAndUnmount(request: Unmount): Promise<Result> {
   return result;
 }
 
-/** null: it is no kiseki mount of this mount namespace, or a bind mount whose original stays and is flushed at its own unmount. */
+/**
+ * The mount to flush, or null if the target is no kiseki mount of this mount namespace, or a bind mount whose original stays and is flushed
+ * at its own unmount.
+ */
 function mountToFlush({ mountpoint, flags }: Unmount): MountEntry | null {
   const mounts = readMounts();
   const mount = mountAt(mountpoint, mounts);

@@ -29,10 +29,13 @@ export const NOTICE_INTERVAL_MS = 3_000;
 const HELD_TIMEOUT_MS = 10_000;
 /** A stopped mount serves open files for 10 s, and requests in flight for 5 s more. */
 const STOP_TIMEOUT_MS = 60_000;
-/** Enough for the process to notice the end of its connection, and for the kernel to report the last closed files. */
+/** This delay is enough for the process to notice the end of its connection, and for the kernel to report the last closed files. */
 const SETTLE_MS = 1_000;
 
-/** null: the process has stopped serving, or its control socket is out of reach. It closes that before its last flush and the wipe. */
+/**
+ * The mount's activity, or null if the process has stopped serving or its control socket is out of reach. The process closes the socket
+ * before its last flush and the wipe.
+ */
 async function activityOf({ control }: RuntimeEntry): Promise<MountActivity | null> {
   return control === null ? null : await new ControlClient(control).activity().catch(() => null);
 }

@@ -1,6 +1,6 @@
 /** The parsed options of `kiseki umount`. */
 
-/** As in umount(8). */
+/** The options of an unmount, as in umount(8). */
 export interface UmountOptions {
   /** Detach now, and end the mount when its last file is closed. */
   readonly lazy?: boolean;

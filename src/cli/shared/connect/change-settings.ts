@@ -18,7 +18,7 @@ import { NODE_TIMEOUT_MS, shareChanges, shareRevocations, shareSettings } from "
 /** A node responds within milliseconds, unless it hangs. It then gets no change, which it could apply after a later one. */
 const PROBE_TIMEOUT_MS = 5_000;
 
-/** null: this process must apply it. @throws Error, one line */
+/** Asks the running node to apply a change. Returns null if this process must apply it. @throws Error, one line */
 async function changeAtNode<Host, Request, Result>(
   directory: DataDirectory,
   { name }: Change<Host, Request, Result>,

@@ -1,4 +1,4 @@
-/** For commands that take an issuer's credentials in place of --ca. */
+/** Connects to a node for commands that take an issuer's credentials in place of --ca. */
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";

@@ -10,14 +10,14 @@ import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { getxattr } from "#ffi/libc/xattr.ts";
 
-/** XATTR_SIZE_MAX. */
+/** A report fits an extended attribute (XATTR_SIZE_MAX). */
 const REPORT_MAX_BYTES = 65_536;
-/** As for a request on the control socket. */
+/** The timeout equals that of a request on the control socket. */
 const RESPONSE_TIMEOUT_MS = 10_000;
 
 /**
- * "dead": no process serves the mount. "silent": no reply in time. "unknown": the mount is of a release without reports, or does not
- * admit this user.
+ * A mount's report, or why there is none. "dead": no process serves the mount. "silent": no reply in time. "unknown": the mount is of a
+ * release without reports, or does not admit this user.
  */
 export type MountResponse = MountReport | "dead" | "silent" | "unknown";
 

@@ -36,7 +36,7 @@ const PASSED_OVER: ReadonlySet<string> = new Set(["ENOENT", "ENOTDIR", "EACCES",
 
 export class CommandChannel implements Channel {
   readonly #subject: string;
-  /** Without a final slash. */
+  /** The directory's path, without a final slash. */
   readonly #directory: string;
   readonly #fd: number;
 

@@ -12,11 +12,14 @@ import { MOUNT_TYPE } from "./mountpoint.ts";
 
 /** The supervisor's attempts to restart a mount process take most of a minute. */
 export const RESTART_TIMEOUT_MS = 60_000;
-/** Enough for a mount that works, on a loaded machine. */
+/** This timeout is enough for a mount that works, on a loaded machine. */
 const BRIEF_TIMEOUT_MS = 3_000;
 
 export interface FoundMount {
-  /** Its mountpoint differs for a bind mount. Its pid may be one of another pid namespace, and its `control` is null if out of reach. */
+  /**
+   * The mount's runtime entry. Its mountpoint differs for a bind mount. Its pid may be one of another pid namespace, and its `control` is
+   * null if out of reach.
+   */
   readonly entry: RuntimeEntry;
   /** The runtime file. null: the mount itself gave the entry. */
   readonly path: string | null;
@@ -30,7 +33,7 @@ class MountSilent extends CommandError {
   }
 }
 
-/** By device, so that a command asks once. */
+/** The mounts found so far, by device, so that a command asks once. */
 const asked = new Map<string, FoundMount>();
 
 /** The runtime file of this very mount, if its process runs. Never waits. */
@@ -69,7 +72,7 @@ export function findMountProcess(mountpoint: string, timeoutMs = RESTART_TIMEOUT
   return found;
 }
 
-/** For commands that are used on a mount that hangs. As findMountProcess, but null after a short wait. */
+/** Like findMountProcess, but returns null after a short wait. It serves commands that are used on a mount that hangs. */
 export function findMountIfResponsive(mountpoint: string): FoundMount | null {
   try {
     return findMountProcess(mountpoint, BRIEF_TIMEOUT_MS);
@@ -79,12 +82,12 @@ export function findMountIfResponsive(mountpoint: string): FoundMount | null {
   }
 }
 
-/** As findMountProcess. */
+/** The runtime entry that findMountProcess finds, or null if it finds none. */
 export function findMount(mountpoint: string): RuntimeEntry | null {
   return findMountProcess(mountpoint)?.entry ?? null;
 }
 
-/** HOST:PORT/TENANT/NAMESPACE, which the mount table does not show with the option fsname. */
+/** The mount's HOST:PORT/TENANT/NAMESPACE, which the mount table does not show with the option fsname. */
 export function sourceOfMount({ mountpoint, source }: MountEntry): string {
   return findMount(mountpoint)?.source ?? source;
 }
@@ -101,7 +104,7 @@ export function ownMountpoints(): string[] {
   return [...new Set([...runtimeEntries(), ...listed].map(({ mountpoint }) => mountpoint))].sort();
 }
 
-/** As ownMountpoints, with only the first of the mounts that one process serves. */
+/** Lists ownMountpoints, but only the first of the mounts that one process serves. */
 export function ownOriginalMountpoints(): string[] {
   const [mounts, filed] = [readMounts(), new Set(runtimeEntries().map(({ mountpoint }) => mountpoint))];
   return ownMountpoints().filter((mountpoint) => {

@@ -22,11 +22,11 @@ const REASONS: Readonly<Record<string, string>> = {
 
 /** A path in a kiseki mount. The file need not exist. */
 export interface LocatedPath {
-  /** Absolute. */
+  /** The absolute path. */
   readonly path: string;
   /** For a path in a bind mount, the original mount. */
   readonly mount: MountEntry;
-  /** Absolute, from the mount's root. */
+  /** The absolute path from the mount's root. */
   readonly treePath: string;
 }
 
@@ -62,7 +62,10 @@ function inMount(path: string): LocatedPath | null {
   return { path, mount: mounts.find(isOriginal) ?? own, treePath: normalize(`${own.root}/${path.slice(own.mountpoint.length)}`) };
 }
 
-/** null: the path is in no kiseki mount. Requests no attributes from the mount, so it finds a mountpoint whose process hangs. */
+/**
+ * Finds the kiseki mount that holds a path, or returns null if none does. Requests no attributes from the mount, so it finds a mountpoint
+ * whose process hangs.
+ */
 export function locate(text: string, { follow = false }: Lookup = {}): LocatedPath | null {
   const path = absolute(text);
   const itself = follow || path.endsWith("/") ? null : inMount(join(physical(dirname(path)), basename(path)));
@@ -90,7 +93,10 @@ export function mountedPath(text: string, lookup: Lookup = {}): MountedPath {
   }
 }
 
-/** For commands that show a whole mount: the mountpoint above any path in it. Outside kiseki mounts, the directory itself. @throws CommandError */
+/**
+ * The mountpoint above any path in a mount, for commands that show a whole mount. Outside kiseki mounts, the directory itself.
+ * @throws CommandError
+ */
 export function mountpointOf(text: string): string {
   refuseLocation(text);
   const located = locate(text, { follow: true });
@@ -98,7 +104,10 @@ export function mountpointOf(text: string): string {
   return (located.treePath === "/" ? located : mountedPath(located.path)).mount.mountpoint;
 }
 
-/** For a command that also names `base`. A relative path is tried below `base` first, as in earlier releases. @throws CommandError */
+/**
+ * Resolves a path for a command that also names `base`. A relative path is tried below `base` first, as in earlier releases.
+ * @throws CommandError
+ */
 export function mountedPathIn(base: LocatedPath, text: string): MountedPath {
   const follow = { follow: true };
   if (text.startsWith("/")) return mountedPath(locate(text) === null ? join(base.mount.mountpoint, normalize(text)) : text, follow);

@@ -75,7 +75,7 @@ function specOf(mount: MountEntry): GivenOption[] {
   }
 }
 
-/** null: the mount does not respond. */
+/** The original and current names of the mount's namespaces, or null if the mount does not respond. */
 async function askShown(control: string | null): Promise<{ ns: string; name: string }[] | null> {
   if (control === null) return null;
   const activity = await new ControlClient(control).activity().catch(() => null);

@@ -11,7 +11,7 @@ export const UMOUNT_HELPER = `/sbin/umount.${MOUNT_TYPE}`;
 /** The commands change only the table, and never access the mount. */
 const TABLE_ONLY = ["--fake", "--internal-only", "--no-canonicalize"];
 
-/** Without the helper an entry has no use, and only root can write one. */
+/** Whether to write a utab entry. Without the helper an entry has no use, and only root can write one. */
 function isWanted(): boolean {
   return process.geteuid?.() === 0 && existsSync(UMOUNT_HELPER);
 }

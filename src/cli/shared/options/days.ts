@@ -1,7 +1,7 @@
 import { DAY_MS, parseDurationIn } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
-/** 100 years. The CA's own expiry limits the validity anyway. */
+/** The longest validity is 100 years. The CA's own expiry limits the validity anyway. */
 const DAYS_MAX = 36_525;
 
 /** @throws CommandError */

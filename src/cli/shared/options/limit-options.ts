@@ -4,7 +4,7 @@ import { parseWord } from "#common/config/syntax/words.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { Counted } from "#common/protocol/messages.ts";
 
-/** undefined: not given; null: none. */
+/** A limit from the command line: undefined if it was not given, or null for no limit. */
 type GivenLimit = number | null | undefined;
 
 /** @throws CommandError */

@@ -20,7 +20,7 @@ export function toLongOption(option: MountOption): Option {
   return option.value === undefined ? result : result.argParser(collect);
 }
 
-/** "cacheL1Max", as commander calls --cache-l1-max. */
+/** An option's name as commander has it, such as "cacheL1Max" for --cache-l1-max. */
 function camelCase(name: string): string {
   return name.replace(/_(\w)/g, (_, letter: string) => letter.toUpperCase());
 }

@@ -8,7 +8,7 @@ export function s3CredentialsHelp(where = ""): string {
   return `AWS credentials file, mode 0600${where} (default: AWS_ACCESS_KEY_ID and related variables, ~/.aws/credentials, or the machine's role)`;
 }
 
-/** `isForAllNodes`: the paths are recorded, and each node of a cluster opens them. */
+/** Adds the store's options. `isForAllNodes`: the paths are recorded, and each node of a cluster opens them. */
 export function withStoreOptions(command: Command, { isForAllNodes = false } = {}): Command {
   const where = isForAllNodes ? ", at the same path on every node" : "";
   return command

@@ -10,7 +10,7 @@ export function checkTenantName(name: string): void {
   );
 }
 
-/** For commands whose argument names the tenant. @throws CommandError if --tenant names another */
+/** Checks --tenant for commands whose argument names the tenant. @throws CommandError if --tenant names another */
 export function checkSameTenant(name: string, option: string | undefined): void {
   if (option === undefined || option === name) return;
   throw new CommandError(ExitStatus.usage, `--tenant ${option}: the command names tenant ${name}; leave --tenant out`);

@@ -21,7 +21,7 @@ function causeOf({ waitsFor, holder, holderPid }: BlockedCall): string {
   return `${what} ${waitsFor === "lock" ? "of" : "from"} ${holder.label || `session ${holder.session}`} on ${holder.host || "an unknown host"}`;
 }
 
-/** No lines if no call waits. */
+/** Describes the waiting calls. There are no lines if no call waits. */
 export function blockedLines({ waitingCalls = [], omittedCalls = 0 }: BlockedCalls): string[] {
   if (waitingCalls.length === 0) return [];
   const rows = waitingCalls.map((call) => {

@@ -1,4 +1,4 @@
-/** For commands that go on with the next file after a failure, and then exit with 1. */
+/** Reports failures for commands that go on with the next file after a failure, and then exit with 1. */
 import { FsError } from "#client/fs/posix/errno.ts";
 import { endsRun, reasonOf } from "#client/sync/failures.ts";
 import { formatLocation, type Location } from "#client/sync/location.ts";

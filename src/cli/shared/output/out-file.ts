@@ -22,7 +22,7 @@ export function reportOut(out: string, text: string): void {
   (out === STANDARD_OUTPUT ? process.stderr : process.stdout).write(text);
 }
 
-/** For a message. `placeholder` stands for standard output, such as FILE in a suggested command. */
+/** The output's name in a message. `placeholder` stands for standard output, such as FILE in a suggested command. */
 export function nameOfOut(out: string, placeholder = "standard output"): string {
   return out === STANDARD_OUTPUT ? placeholder : out;
 }

@@ -2,11 +2,11 @@
 import { type Params, SingleBar } from "cli-progress";
 
 const BAR_WIDTH = 30;
-/** Below this the text alone is shown. */
+/** If the bar would be narrower than this, the text alone is shown. */
 const BAR_WIDTH_MIN = 5;
 /** Columns reserved for the text. The bar shrinks first. */
 const TEXT_WIDTH = 50;
-/** For a terminal that does not report its width. */
+/** The width that is assumed for a terminal that does not report its width. */
 const COLUMNS_DEFAULT = 80;
 /** The interval between lines without a terminal. */
 const LINE_INTERVAL_MS = 5_000;
@@ -76,7 +76,7 @@ export function barLine(progress: number | null, text: string, columns: number):
   return `[${bar}] ${fitting(text, columns - width - 3)}`;
 }
 
-/** As many whole parts as fit. The first part is truncated if necessary. */
+/** Keeps as many whole comma-separated parts as fit. The first part is truncated if necessary. */
 function fitting(text: string, columns: number): string {
   const parts = text.split(", ");
   while (parts.length > 1 && parts.join(", ").length > columns) parts.pop();

@@ -24,7 +24,7 @@ function ownCaller(): Caller {
 export class LocationChannel implements Channel {
   readonly #namespaces: OpenNamespaces;
   readonly #root: Location;
-  /** Without a final slash. */
+  /** The path prefix, without a final slash. */
   readonly #prefix: string;
 
   constructor(namespaces: OpenNamespaces, { namespace, snapshot }: Location) {

@@ -18,9 +18,9 @@ export type TreeCommand = Exclude<UserCommand, { command: "quota" | "subdir" | "
 
 /** Executes commands on some files. */
 export interface Channel extends Disposable {
-  /** The path of one of them, in the form of a command. */
+  /** The path of a file, in the form of a command. */
   relative(subject: Subject): string;
-  /** The reverse, for the paths of a response. */
+  /** Converts a path in a response to an absolute path. */
   absolute(path: string): string;
   send<S extends z.ZodType>(command: TreeCommand, schema: S, onProgress?: (progress: CommandProgress) => void): MaybePromise<z.output<S>>;
 }
@@ -30,9 +30,9 @@ export interface Place {
   readonly isMounted: boolean;
   /** The entries of a directory at or below `top` that are on its filesystem. It reports those that fail, and leaves them out. */
   pagesOf(directory: TreeEntry): Iterable<readonly TreeEntry[]> | AsyncIterable<readonly TreeEntry[]>;
-  /** For a file, and the others in its directory. */
+  /** The channel for a file, and the others in its directory. */
   channelTo(file: Subject): Channel;
-  /** Of `top`. */
+  /** The file information of `top`. */
   info(): Promise<FileInfo>;
 }
 

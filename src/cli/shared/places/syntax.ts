@@ -3,13 +3,16 @@ import { existsSync } from "node:fs";
 
 export const PLACE_HELP = "a path in a mount, or kiseki://NAMESPACE[@SNAPSHOT]/PATH";
 
-/** For commands that took only paths in 0.5.0. A location is also a relative path, and remains one where a directory "kiseki:" exists. */
+/**
+ * Whether `text` is a location, for commands that took only paths in 0.5.0. A location is also a relative path, and remains one where a
+ * directory "kiseki:" exists.
+ */
 export function namesLocation(text: string): boolean {
   const scheme = /^(kiseki:)\/\//i.exec(text)?.[1];
   return scheme !== undefined && !existsSync(scheme);
 }
 
-/** For commands that took only locations in 0.5.0. */
+/** Whether all arguments are paths, for commands that took only locations in 0.5.0. */
 export function areAllPaths(texts: readonly string[]): boolean {
   return texts.length > 0 && !texts.some((text) => /^kiseki:/i.test(text));
 }
