@@ -32,7 +32,7 @@ export async function scrubAfterShred(cacheDir: string, log: Logger): Promise<vo
   }
 }
 
-/** null: there is nothing to scrub. */
+/** Starts `kiseki scrub`. Returns null if there is nothing to scrub. */
 async function startScrub<Output extends "pipe" | "ignore">(
   directory: CacheDirectory,
   output: Output,

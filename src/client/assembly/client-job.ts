@@ -10,7 +10,7 @@ import type { KnownStore } from "#common/transport/rpc-client/rollback-detector.
 
 export interface ClientJob {
   readonly config: ClientConfig;
-  /** The KEK is overwritten. */
+  /** The credentials, whose KEK is overwritten. */
   readonly credentials: Credentials;
   readonly log: Logger;
   /** Ends the wait for the first connection. */
@@ -25,7 +25,7 @@ export interface ClientJob {
   readonly usedBytes?: number;
   /** The client leases byte ranges, for POSIX order between mounts. */
   readonly usesRanges?: boolean;
-  /** For a client that works on more small files at once than the applications of a mount do. */
+  /** The limit on small transfers in flight, for a client that works on more small files at once than the applications of a mount do. */
   readonly smallInFlightMax?: number;
 }
 
@@ -34,14 +34,14 @@ export interface LentPool {
   readonly id: string;
   readonly path: string;
   readonly lockFd: number;
-  /** Of an encrypted pool. */
+  /** The pool's wrapped key, if the pool is encrypted. */
   readonly key?: StoredKey | undefined;
 }
 
 /** What a client inherits from a process that is handing over, or has crashed. */
 export interface FormerClient {
   readonly knownStore: KnownStore | null;
-  /** In the order of their indexes. */
+  /** The former client's namespaces, in the order of their indexes. */
   readonly namespaces: readonly string[];
   /** A live process keeps its own session at the node. null: it has crashed, and this process resumes its session. */
   readonly alive: { readonly pid: number; readonly areImagesVerified?: boolean | undefined } | null;

@@ -64,8 +64,8 @@ export async function connectIfPossible(node: NodeClient, log: Logger): Promise<
 }
 
 /**
- * For a restarted mount process: retries through an outage while applications wait. `renew` is called if the node refuses the credentials,
- * and returns whether the client has others now.
+ * Connects a restarted mount process, and retries through an outage while applications wait. `renew` is called if the node refuses the
+ * credentials, and returns whether the client has others now.
  */
 export async function connectAgain(node: NodeClient, log: Logger, renew: () => Promise<boolean>): Promise<Hello> {
   for (const deadline = performance.now() + CONNECT_AGAIN_MS; ; ) {

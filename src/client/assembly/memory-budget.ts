@@ -27,7 +27,7 @@ export interface MemoryBudget {
   readonly memoryScale: number;
   readonly cacheL1MaxBytes: number;
   readonly transferWorkers: number;
-  /** Says that the sizes do not fit the limit. null: they fit. */
+  /** A warning that the sizes do not fit the limit. null: they fit. */
   readonly warning: string | null;
 }
 

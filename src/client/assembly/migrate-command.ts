@@ -10,7 +10,7 @@ import { isUnmigratedError, MIGRATE_COMMAND } from "#common/protocol/model/migra
 export interface Connection {
   readonly addrs: readonly string[];
   readonly tenant: string;
-  /** null: the file was found by the tenant's name. */
+  /** The credentials file that was given, or null if it was found by the tenant's name or a command supplies the credentials. */
   readonly credentialsPath: string | null;
   readonly credentialsCommand: string | null;
   readonly passphrase: PassphraseSource | null;

@@ -12,7 +12,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { RenamedNamespaces, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.ts";
 
-/** Stored in the pool, for a mount that adopts it without a node. */
+/** The file in the pool that stores the renames, for a mount that adopts the pool without a node. */
 const NAMES_FILE = "names.json";
 
 /** The required part of NodeClient, or of a wrapper of it. */

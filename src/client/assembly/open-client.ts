@@ -39,7 +39,7 @@ import { openTransfer } from "./open-transfer.ts";
 import { rememberStore } from "./remember-store.ts";
 import { useSnapshot } from "./use-snapshot.ts";
 
-/** For a client that caches metadata, which these events outdate. */
+/** The hooks of a client that caches metadata, which their events outdate. */
 export interface ClientHooks extends SessionHooks {
   readonly staging?: StagingHooks;
 }
@@ -158,7 +158,7 @@ async function openBasis(
   if (hasNode) await names.list(node);
   const namespaces = inherited ?? (await findNamespaces(config, names, node, pool));
   await poolKeys?.unlock(keys, namespaces);
-  // For the node's list of sessions. A reconnect may have started a new session, so it is repeated.
+  // The introduction is for the node's list of sessions. A reconnect may have started a new session, so it is repeated.
   const introduce = (): void => void node.call("introduce", introduction(namespaces, user)).catch(() => undefined);
   session.onConnected(introduce);
   if (node.connected) introduce();
@@ -192,7 +192,7 @@ async function findNamespaces(
     : await Promise.all(found.map((ns) => findSnapshot(node, namespaceOf(ns), snapshot, pool?.path ?? null)));
 }
 
-/** Their current names, according to the node. @throws TransportError, NodeError */
+/** The current names of the inherited namespaces, according to the node. @throws TransportError, NodeError */
 async function namesOf(node: NodeClient, inherited: readonly string[]): Promise<string[]> {
   const { renamed } = (await node.call("namespaceList", {})).response;
   return inherited.map((ns) => calledNow(renamed, namespaceOf(ns)));

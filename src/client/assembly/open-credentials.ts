@@ -32,7 +32,10 @@ async function unlock(path: string, bytes: Buffer, source: PassphraseSource | nu
 
 type Wanted = Pick<ClientConfig, "credentialsPath" | "credentialsCommand" | "tenant" | "passphrase">;
 
-/** From the file, the command, or the tenant's default file. `path` names that source in messages. @throws CommandError, CredentialsError */
+/**
+ * Unlocks the credentials from the file, the command, or the tenant's default file. `path` names that source in messages.
+ * @throws CommandError, CredentialsError
+ */
 export async function findAndUnlock(wanted: Wanted, onPassphrase?: OnPassphrase): Promise<{ path: string; credentials: Credentials }> {
   const { credentialsPath, credentialsCommand, tenant, passphrase } = wanted;
   if (credentialsPath === null && credentialsCommand !== null) {

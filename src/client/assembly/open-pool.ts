@@ -177,7 +177,10 @@ export async function closePool(pool: Pool, log: Logger): Promise<void> {
   }
 }
 
-/** So that the command after a failed mount finds the daemon, whose control socket the mount may have replaced. */
+/**
+ * Waits until the staging daemon has resumed or ended, so that the command after a failed mount finds it. The mount may have replaced the
+ * daemon's control socket.
+ */
 async function untilDaemonResumes(poolPath: string): Promise<void> {
   const socket = join(poolPath, CONTROL_SOCKET);
   const hasResumedOrEnded = (): boolean => existsSync(socket) || !isHeld(poolPath);

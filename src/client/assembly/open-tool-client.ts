@@ -7,15 +7,15 @@ import type { Address } from "#common/protocol/address.ts";
 import { NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
 import { type Client, openClient } from "./open-client.ts";
 
-/** Two attempts, for a busy machine. */
+/** The time for two attempts, for a busy machine. */
 const TOOL_CONNECT_TIMEOUT_MS = 15_000;
 
 export interface ToolClientOptions {
   readonly dataAddresses: readonly Address[];
-  /** The KEK is overwritten. */
+  /** The credentials, whose KEK is overwritten. */
   readonly credentials: Credentials;
   readonly log: Logger;
-  /** For chunks in transfer. */
+  /** The memory for chunks in transfer. */
   readonly memoryBytes: number;
 }
 

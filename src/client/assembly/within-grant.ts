@@ -9,8 +9,8 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 const source = "the grant";
 
 /**
- * Without the option `namespace`, a client shows the whole grant. It is read-only if the grant can write to none of its namespaces, as
- * mount(8) does it for a write-protected device.
+ * The options that a grant implies. Without the option `namespace`, a client shows the whole grant. It is read-only if the grant can write
+ * to none of its namespaces, as mount(8) does it for a write-protected device.
  * @throws CommandError for a namespace or snapshot outside the grant
  */
 function optionsOf({ namespaces }: SealedGrant, asked: ClientConfig, given: readonly GivenOption[]): GivenOption[] {

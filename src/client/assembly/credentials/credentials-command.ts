@@ -3,7 +3,7 @@ import { FILE_MAX_BYTES } from "#client/crypto/credentials.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { commandEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 
-/** Takes the place of a file's path in messages. */
+/** The text that takes the place of a file's path in messages. */
 export const COMMAND_OUTPUT = "the output of the credentials command";
 /** Covers a slow secret store, or a login over SSH. */
 export const COMMAND_TIMEOUT_MS = 30_000;
@@ -46,7 +46,7 @@ export async function runCredentialsCommand(command: string, { timeoutMs, isAtte
       if (isAttended) child.kill("SIGKILL");
       else process.kill(-child.pid, "SIGKILL");
     } catch {
-      // It has exited.
+      // The command has exited.
     }
   };
   const cancel = (): void => {

@@ -6,11 +6,14 @@ import type { ClientConfig } from "#common/config/mount-config.ts";
 import { COMMAND_OUTPUT, runCredentialsCommand } from "./credentials-command.ts";
 
 export interface CredentialsSource {
-  /** For messages. */
+  /** The source's name in messages. */
   readonly name: string;
-  /** Changes whenever a file does. null: a command, which is run by the clock. */
+  /** Returns a stamp that changes whenever the file does. null: the source is a command, which is run by the clock. */
   stamp(): Promise<string | null>;
-  /** null: there is no file. A mount does not need it any more, so its user may have deleted it. @throws CredentialsError, CommandError */
+  /**
+   * Reads the credentials. Returns null if there is no file. A mount does not need it any more, so its user may have deleted it.
+   * @throws CredentialsError, CommandError
+   */
   read(timeoutMs: number, stop: AbortSignal): Promise<TenantIdentity | null>;
 }
 
@@ -35,7 +38,7 @@ function commandSource(command: string): CredentialsSource {
   };
 }
 
-/** null: the tenant's default file is gone, or the file must not be read. */
+/** The source of a client's renewals, or null if the tenant's default file is gone, or the file must not be read. */
 export function sourceOf({ credentialsCommand, credentialsPath, tenant, ignoresRenewals }: ClientConfig): CredentialsSource | null {
   if (ignoresRenewals === true) return null;
   if (credentialsCommand !== null) return commandSource(credentialsCommand);

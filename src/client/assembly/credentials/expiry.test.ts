@@ -10,7 +10,7 @@ const ca = await makeCa("c");
 const namespaces = [{ ns: "default", id: "00", isWritable: true, snapshot: null }];
 const grantOf = async (lifetimeMs: number) => (await issueGrant(ca, { cluster: "c", tenant: "t", label: "", namespaces }, lifetimeMs)).cert;
 
-/** With a node at which `leftMs` of the certificate are left. null: the node cannot tell its time. */
+/** Measures the expiry against a node at which `leftMs` of the certificate are left. null: the node cannot tell its time. */
 async function expiryAt(cert: string, leftMs: number | null, connected = true): Promise<CredentialsExpiry> {
   const call = async () => {
     if (leftMs === null) throw new Error("unsupported");

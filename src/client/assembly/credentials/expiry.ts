@@ -22,11 +22,11 @@ interface Margin {
   readonly maxMs: number;
 }
 
-/** After the first runs of a credentials command, which begin at half the lifetime. */
+/** The state "expiring" begins after the first runs of a credentials command, which begin at half the lifetime. */
 const EXPIRING: Margin = { part: 1 / 3, minMs: 1_000, maxMs: 86_400_000 };
 /** A minute flushes a full buffer over a slow link, or outlasts a failover. */
 const FLUSHING: Margin = { part: 1 / 4, minMs: 1_000, maxMs: 60_000 };
-/** Little is buffered by then. */
+/** The margin of the state "closing", by which time little is buffered. */
 const CLOSING: Margin = { part: 1 / 10, minMs: 500, maxMs: 10_000 };
 /** The node's clock may be set while the connection lasts. */
 const MEASURE_EVERY_MS = 60_000;
@@ -36,7 +36,7 @@ const MEASURE_TIMEOUT_MS = 5_000;
 const CLOCK_AHEAD_MS = 3_000;
 /** A process that has not checked for this long was frozen, as in a suspended job. */
 const FROZEN_MS = 5_000;
-/** The time that it then gets to find the credentials that were issued meanwhile. */
+/** The time that a thawed process gets to find the credentials that were issued meanwhile. */
 const THAW_MS = 2_500;
 
 type Node = Pick<NodeClient, "call" | "connected" | "isUnauthorized" | "refusal">;

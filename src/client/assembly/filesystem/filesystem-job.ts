@@ -21,7 +21,10 @@ export interface FilesystemJob extends Pick<ClientJob, "credentials" | "log" | "
   readonly stop: AbortSignal;
   /** See NamespaceOptions. */
   readonly evictedMax?: number;
-  /** False: a namespace that was never mounted stays without a root directory, and every call on that fails with ESTALE. */
+  /**
+   * Whether missing root directories are created. False: a namespace that was never mounted stays without a root directory, and every call
+   * on that fails with ESTALE.
+   */
   readonly createsRoots?: boolean;
   /**
    * Memory for the journal of acknowledged changes that have not reached the node (fs/journal). It outlives this process, so that the next

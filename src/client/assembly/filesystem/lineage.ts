@@ -9,7 +9,7 @@ import type { Volume } from "#client/fs/volume.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { OpenedFilesystem } from "./open-filesystem.ts";
 
-/** So many fit into an extended attribute. The limit also ends a cycle of parents, which concurrent renames can show. */
+/** The most identities that fit into an extended attribute. The limit also ends a cycle of parents, which concurrent renames can show. */
 const IDENTITIES_MAX = 2_048;
 
 /** A hash, because a part of the file id is in the file's handle. */

@@ -4,7 +4,7 @@ import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
-/** Beyond the regions that a mount keeps of a deleted file. */
+/** A size beyond the regions that a mount keeps of a deleted file. */
 const LARGE_BYTES = 2 ** 40;
 
 let node: TestNode;
@@ -32,7 +32,7 @@ function duringInvalidation(mount, race) {
     forgetRequests: () => {},
     yieldTo: () => false,
   });
-  // Only now, because attaching invalidates too.
+  // The race is added only now, because attaching invalidates too.
   races.push(race);
 }
 

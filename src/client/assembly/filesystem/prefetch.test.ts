@@ -6,7 +6,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
-/** Three fit into a cell of L1. Together the files need more than its half, which is the budget. */
+/** Three files of this size fit into a cell of L1. Together the files need more than its half, which is the budget. */
 const FILE_BYTES = 20_000;
 const [DIRECTORIES, FILES_EACH] = [6, 80];
 const FILES = DIRECTORIES * FILES_EACH;
@@ -75,7 +75,7 @@ test("reads that alternate between two directories prefetch no others, unlike a 
   const walk = Array.from({ length: 2 * FILES_EACH }, (_, file) => file);
   const alternating = await requestedFor(walk.map((i) => (i % 2) * FILES_EACH + (i >> 1)));
   expect(alternating.records).toBeLessThan(1.05 * walk.length);
-  // With the root.
+  // The count includes the root.
   expect(alternating.lists).toBe(3);
   expect((await requestedFor(walk)).lists).toBe(1 + DIRECTORIES);
 });

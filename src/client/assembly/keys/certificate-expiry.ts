@@ -13,7 +13,10 @@ export function certificateEnd(cert: string): Date {
   return new X509Certificate(cert).validToDate;
 }
 
-/** null if the expiry is more than WARNING_DAYS away. A grant is meant to expire: see ../credentials/expiry.ts. */
+/**
+ * The warning about a certificate's expiry, or null if that is more than WARNING_DAYS away. A grant is meant to expire: see
+ * ../credentials/expiry.ts.
+ */
 export function expiryWarning({ tenant, cert, grant }: Pick<Credentials, "tenant" | "cert" | "grant">, now = Date.now()): string | null {
   const end = certificateEnd(cert);
   const leftMs = end.getTime() - now;

@@ -38,7 +38,7 @@ export class KeyEpochs {
     this.#options = options;
   }
 
-  /** For NodeClient's beforeResponse. Fetches the keys if the response has a record of an unknown epoch, and else returns null. */
+  /** Implements NodeClient's beforeResponse. Fetches the keys if the response has a record of an unknown epoch, and else returns null. */
   before(op: OpName, response: ResponseOf<OpName>): Promise<void> | null {
     switch (op) {
       case "lookup": {

@@ -61,7 +61,7 @@ export class LateChunkKeys {
     }
   }
 
-  /** For NodeClient's beforeCommit. */
+  /** Implements NodeClient's beforeCommit: delays a commit while keys are due. Returns null if it need not wait. */
   beforeCommit(epochs: Pick<KeyEpochs, "checkFirst">): Promise<void> | null {
     if (this.#recent.length === 0 || this.#isRefused) return null;
     const checked = epochs.checkFirst();

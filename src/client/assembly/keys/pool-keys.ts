@@ -28,7 +28,7 @@ import type { Logger } from "#common/log.ts";
 import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { NARROWER_GRANT, warnOfPool } from "../pool-encryption.ts";
 
-/** From the live process of an encrypted pool. Both are useless without credentials. */
+/** The keys that the live process of an encrypted pool hands over. Both are useless without credentials. */
 export const handedKeysSchema = z.object({ poolKey: storedKeySchema.optional(), dataKeys: wrappedKeysSchema.optional() });
 export type HandedKeys = z.output<typeof handedKeysSchema>;
 
@@ -38,7 +38,7 @@ export class PoolKeys {
   readonly #log: Logger;
   readonly #writes = new Serial();
   #dataKeys: readonly WrappedKey[] | null;
-  /** null until unlock(), and for a plaintext pool. */
+  /** The ring and the scope that wrap the pool's key. null until unlock(), and for a plaintext pool. */
   #wrapping: { readonly ring: KeyRing; readonly scope: KeyScope } | null = null;
 
   constructor(pool: Pool, { poolKey, dataKeys }: HandedKeys, log: Logger) {
@@ -48,7 +48,7 @@ export class PoolKeys {
     this.#log = log;
   }
 
-  /** null: only a node has them. */
+  /** The tenant's wrapped data keys, or null if only a node has them. */
   dataKeys(): readonly WrappedKey[] | null {
     return isEncryptedPool(this.pool.id) ? this.#dataKeys : readWrappedKeys(this.pool.path);
   }
@@ -95,14 +95,16 @@ export class PoolKeys {
     return null;
   }
 
-  /** Undefined for a plaintext pool, and after a shred. */
+  /** The pool's key in its wrapped form. Undefined for a plaintext pool, and after a shred. */
   wrapped(): StoredKey | undefined {
     const { id, key } = this.pool;
     if (key === undefined || this.#wrapping === null || this.#wrapping.ring.isWiped) return undefined;
     return wrapPoolKey(this.#wrapping.ring, id, this.#wrapping.scope, key);
   }
 
-  /** For an adopter, as JSON. Once a node has refused this process's credentials, the adopter must get the data keys from a node. */
+  /**
+   * The keys for an adopter, as JSON. Once a node has refused this process's credentials, the adopter must get the data keys from a node.
+   */
   handOver({ isUnauthorized }: { readonly isUnauthorized: boolean }): z.input<typeof handedKeysSchema> {
     const poolKey = this.wrapped();
     return poolKey === undefined

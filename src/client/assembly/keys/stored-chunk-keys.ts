@@ -16,7 +16,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 type Node = Pick<NodeClient, "call">;
 
-/** About 250 bytes each, and the cache holds up to twice as many. */
+/** The capacity of the cache of key records. Each takes about 250 bytes, and the cache holds up to twice as many. */
 const RECORDS_KEPT = 8_192;
 
 /** A session's deltas have ascending ids, so all of its writers share one count and take turns. */
@@ -85,9 +85,9 @@ interface Lookup {
 export class ChunkKeyReader {
   readonly #node: Node;
   readonly #ring: KeyRing;
-  /** By namespace and chunk id. The records stay encrypted, so a wipe need not reach them. */
+  /** The cached key records, by namespace and chunk id. They stay encrypted, so a wipe need not reach them. */
   readonly #records = new GenerationCache<string, StoredRecord>(RECORDS_KEPT);
-  /** By namespace: the request that is not sent yet. */
+  /** The request of each namespace that is not sent yet. */
   readonly #lookups = new Map<string, Lookup>();
 
   constructor(node: Node, ring: KeyRing) {

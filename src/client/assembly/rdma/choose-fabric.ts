@@ -29,7 +29,7 @@ interface Findings {
 }
 
 /**
- * null: only TLS, because that was asked for or this machine has no device.
+ * Chooses the fabrics for the Workers. null: only TLS is used, because that was asked for or this machine has no device.
  * @param client null: no node is reachable, so nothing is probed
  * @param isRestart applications are using the mount, so it continues over TLS whatever was named
  * @throws NodeError "fabric" if fabrics were named and none works

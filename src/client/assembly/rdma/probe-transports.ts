@@ -25,15 +25,15 @@ export interface ProbedTransport {
   readonly nodeDevice: string | null;
   /** The shortest of several round trips. */
   readonly roundTripMs: number | null;
-  /** Measured with sequential whole chunks. */
+  /** The throughput, measured with sequential whole chunks. */
   readonly bytesPerSecond: number | null;
-  /** `transport=auto` selects it. */
+  /** Whether `transport=auto` selects this transport. */
   readonly isChosen: boolean;
-  /** Why it is unusable or not selected. Empty otherwise. */
+  /** Why the transport is unusable or not selected. Empty otherwise. */
   readonly reason: string;
 }
 
-/** Without a client, lists only the local devices. */
+/** Probes every transport. Without a client, lists only the local devices. */
 export async function probeTransports(
   client: NodeClient | null,
   source: string | null,

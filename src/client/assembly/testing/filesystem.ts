@@ -27,11 +27,11 @@ interface Settings {
 }
 
 export class TestFilesystem {
-  /** The operations that it has sent to the node since it was opened. */
+  /** The operations that the mount has sent to the node since it was opened. */
   readonly requests: string[] = [];
-  /** The keys of its `get` requests. */
+  /** The keys of the mount's `get` requests. */
   recordsRequested = 0;
-  /** The snapshots in all responses to its `snapshotList` requests. */
+  /** The snapshots in all responses to the mount's `snapshotList` requests. */
   snapshotsReceived = 0;
   readonly #settings: Settings;
   readonly #opened: OpenedFilesystem;
