@@ -4,14 +4,14 @@ export function pushAll<T>(target: T[], items: Iterable<T>): void {
   for (const item of items) target.push(item);
 }
 
-/** As Math.max: -Infinity for no values. */
+/** The largest value, or -Infinity for no values, as with Math.max. */
 export function maxOf(values: Iterable<number>): number {
   let max = Number.NEGATIVE_INFINITY;
   for (const value of values) max = Math.max(max, value);
   return max;
 }
 
-/** As Math.min: Infinity for no values. */
+/** The smallest value, or Infinity for no values, as with Math.min. */
 export function minOf(values: Iterable<number>): number {
   let min = Number.POSITIVE_INFINITY;
   for (const value of values) min = Math.min(min, value);

@@ -10,5 +10,5 @@ declare const KISEKI_HAS_JIT: boolean | undefined;
 /** The commit that the binary was built from; "unknown" when it runs from source. */
 export const COMMIT = typeof KISEKI_COMMIT === "string" ? KISEKI_COMMIT : "unknown";
 
-/** False in a binary that was compiled ahead of time. */
+/** Whether the runtime has a JIT compiler. It is false in a binary that was compiled ahead of time. */
 export const HAS_JIT = typeof KISEKI_HAS_JIT === "boolean" ? KISEKI_HAS_JIT : true;

@@ -1,6 +1,6 @@
 export interface Polling {
   readonly everyMs: number;
-  /** Absent: no limit. */
+  /** How long to poll. If it is absent, there is no limit. */
   readonly timeoutMs?: number;
   readonly stop?: AbortSignal | undefined;
 }

@@ -10,7 +10,7 @@ test("waiters get a slot in order, and one that is stopped neither takes nor los
   await expect(second).rejects.toThrow("stopped");
   slots.give();
   await first;
-  // It has its slot already, so the queue must stay as it is.
+  // The first waiter has its slot already, so the queue must stay as it is.
   stops[0].abort();
   slots.give();
   await third;

@@ -14,7 +14,7 @@ export async function withTimeout(work: Promise<unknown>, ms: number, whenLate?:
   }
 }
 
-/** As withTimeout, but the time starts again whenever `progress` has changed within it. */
+/** Waits like withTimeout, but the time starts again whenever `progress` has changed within it. */
 export async function withStallTimeout<T>(work: Promise<T>, ms: number, progress: () => number, whenStalled: () => T): Promise<T> {
   const before = progress();
   const ended = await withTimeout(

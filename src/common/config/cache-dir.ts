@@ -1,7 +1,7 @@
 /** The default cache_dir. */
 import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 
-/** In /tmp, which every machine has. Each user gets their own, because a cache directory must be private. */
+/** The default cache directory is in /tmp, which every machine has. Each user gets their own, because a cache directory must be private. */
 export function defaultCacheDir(): string {
   const uid = uidForDefaultsIn("/tmp");
   return uid === 0 ? "/tmp/kiseki-cache" : `/tmp/kiseki-cache-${uid}`;

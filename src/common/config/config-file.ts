@@ -13,7 +13,7 @@ import { readTextFile, reasonOf } from "./syntax/text-file.ts";
 
 /** Every key with a long comment needs 10 KiB. */
 const FILE_MAX_BYTES = 64 * 1024;
-/** No two mounts can share these. With bg as a default, scripts would continue without their mount. */
+/** No two mounts can share these options. With bg as a default, scripts would continue without their mount. */
 const PER_MOUNT: readonly MountOptionName[] = ["cache_pool_id", "pid_file", "subdir", "snapshot", "bg"];
 
 type Layer = readonly GivenOption[];

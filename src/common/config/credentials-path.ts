@@ -5,17 +5,14 @@ import { homeDirectory } from "#common/process/home-directory.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { ConfigError } from "./config-error.ts";
 
-/** The user's, then the site's. */
+/** The user's configuration directory, then the site's. */
 export function configDirectories(): string[] {
   const home = homeDirectory();
   const own = process.env.XDG_CONFIG_HOME || (home === null ? null : join(home, ".config"));
   return [...(own === null ? [] : [join(own, "kiseki")]), "/etc/kiseki"];
 }
 
-/**
- * TENANT.json in the first of those directories that has it.
- * @throws ConfigError when neither does.
- */
+/** TENANT.json in the first of the configuration directories that has it. @throws ConfigError when neither does. */
 export function findCredentials(tenant: string): string {
   if (!TENANT_NAME_PATTERN.test(tenant)) throw new ConfigError(`${tenant}: not a tenant name; use a-z, 0-9, and ".", "_", "-" inside`);
   const places = configDirectories().map((directory) => join(directory, `${tenant}.json`));

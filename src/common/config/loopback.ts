@@ -1,6 +1,6 @@
 /** Which addresses stay on this machine, where traffic needs no encryption. */
 
-/** 127.0.0.0/8, ::1 and localhost. */
+/** Whether the host is in 127.0.0.0/8, or is ::1 or localhost. */
 export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || /^127(?:\.\d{1,3}){3}$/.test(host);
 }

@@ -7,9 +7,9 @@ export interface MountHelperArguments {
   readonly mountpoint: string;
   /** The argument of each -o. */
   readonly options: readonly string[];
-  /** -s: ignore unknown options. */
+  /** Whether to ignore unknown options (-s). */
   readonly sloppy: boolean;
-  /** -f: check everything, mount nothing. */
+  /** Whether to check everything but mount nothing (-f). */
   readonly fake: boolean;
 }
 

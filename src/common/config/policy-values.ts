@@ -45,7 +45,7 @@ function expectedOf(key: PolicyKey): string {
   }
 }
 
-/** null if the text is invalid for this key. */
+/** A policy level that sets only `key`, or null if the text is invalid for this key. */
 function parseValue(key: PolicyKey, text: string): PolicyLevel | null {
   switch (key) {
     case "cache_enabled":

@@ -2,13 +2,13 @@
 import { lstatSync, readFileSync, statSync } from "node:fs";
 import { reasonOf } from "./syntax/text-file.ts";
 
-/** Far more than any policy or list of limits. */
+/** This size limit is far more than any policy or list of limits. */
 export const RELOADED_FILE_MAX_BYTES = 16 * 1024 * 1024;
 
 export interface FileFormat<T> {
   /** The value for a missing file. */
   readonly absent: T;
-  /** Default: RELOADED_FILE_MAX_BYTES. */
+  /** The file's size limit. The default is RELOADED_FILE_MAX_BYTES. */
   readonly maxBytes?: number;
   parse(bytes: Uint8Array): T;
 }

@@ -14,9 +14,9 @@ const TOKEN_MIN_LENGTH = 16;
 
 /** The configured means of authentication. */
 export interface AccessRules {
-  /** null: no token. */
+  /** The token that requests must carry, or null if none is set. */
   readonly token: string | null;
-  /** Served over TLS. */
+  /** Whether the dashboard is served over TLS. */
   readonly isSecure: boolean;
 }
 
@@ -39,7 +39,7 @@ export function readSecret(path: string): string {
   }
 }
 
-/** The first line of such a file. @throws Error, one line */
+/** The first line of a token file. @throws Error, one line */
 export function readToken(path: string): string {
   const token = readSecret(path).split("\n")[0]?.trim() ?? "";
   if (token.length >= TOKEN_MIN_LENGTH) return token;
@@ -48,7 +48,7 @@ export function readToken(path: string): string {
   );
 }
 
-/** null: the request is allowed. */
+/** The reason to refuse a request, or null if the request is allowed. */
 export function refusalOf(request: Request, { token, isSecure }: AccessRules, isOperator: boolean): Refusal | null {
   // Refuse cross-site requests. Old browsers and other clients do not send this header.
   const site = request.headers.get("sec-fetch-site");

@@ -2,9 +2,9 @@
 import { Ticker } from "#common/async/ticker.ts";
 import type { PageCounters, PageSample } from "./page-data.ts";
 
-/** Coarser than an open dashboard's polls, because nobody may ever look at these samples. */
+/** The samples are coarser than an open dashboard's polls, because nobody may ever look at these samples. */
 const SAMPLE_EVERY_MS = 10_000;
-/** Ten minutes, the longest span of a chart. */
+/** The samples cover ten minutes, the longest span of a chart. */
 const SAMPLES_MAX = 60;
 
 export class CounterHistory {

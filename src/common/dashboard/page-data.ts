@@ -8,14 +8,14 @@ export interface PageData extends PageCounters {
   /** The mountpoint, or the cluster. */
   readonly name: string;
   readonly version: string;
-  /** Empty when healthy. */
+  /** The current problems. An empty list means healthy. */
   readonly problems: readonly string[];
   readonly tables: readonly PageTable[];
 }
 
 /** The figures from which the charts are drawn. */
 export interface PageCounters {
-  /** Milliseconds since 1970. */
+  /** The process's start, in milliseconds since 1970. */
   readonly startedAt: number;
   readonly readBytes: number;
   readonly writtenBytes: number;
@@ -43,6 +43,6 @@ export interface PageTable {
 
 export interface PageColumn {
   readonly name: string;
-  /** The format of its cells. "ago": milliseconds. "share": 1 is 100 %. "fill": the used share of a limit. */
+  /** The format of the column's cells. "ago": milliseconds. "share": 1 is 100 %. "fill": the used share of a limit. */
   readonly unit: "text" | "count" | "bytes" | "ago" | "share" | "fill";
 }

@@ -47,7 +47,7 @@ test("only this CA's operators are admitted, and a silent connection does not de
 
   const silent = connect(port, "127.0.0.1");
   await once(silent, "connect");
-  // It is reset if the server has not accepted it yet.
+  // The connection is reset if the server has not accepted it yet.
   const closed = new Promise((resolve) => silent.on("error", () => undefined).on("close", resolve));
   await Promise.all([server.close(), closed]);
   expect(errors).toEqual([]);

@@ -14,7 +14,7 @@ const CONNECTIONS_MAX = 100;
 /** The URI that the cluster's CA issues only to operators. */
 const OPERATOR_URI = /(?:^|, )URI:spiffe:\/\/[a-z0-9-]+\/operator(?:$|, )/;
 
-/** PEM texts. */
+/** The dashboard's TLS identity, in PEM. */
 export interface PageIdentity {
   readonly cert: string;
   readonly key: string;
@@ -29,7 +29,7 @@ export interface SecurePageOptions {
   /** Whether peers without a certificate may connect, to present a token. */
   readonly admitsUnauthenticated: boolean;
   readonly idleSeconds: number;
-  /** By serial number, in hexadecimal. */
+  /** Whether the certificate with this hexadecimal serial number is revoked. */
   readonly isRevoked: (serial: string) => boolean;
   readonly onError: (error: Error) => void;
 }
@@ -47,7 +47,7 @@ export function readPageIdentity(path: string): PageIdentity {
   return { cert, key, ca };
 }
 
-/** Whether it is an operator's certificate, which the TLS layer has verified. */
+/** Whether the peer has an operator's certificate, which the TLS layer has verified. */
 function isOperator(socket: TLSSocket, isRevoked: SecurePageOptions["isRevoked"]): boolean {
   if (!socket.authorized) return false;
   const { subjectaltname = "", serialNumber = "" } = socket.getPeerCertificate();

@@ -33,7 +33,7 @@ const HEADERS = {
 export interface PageOptions {
   readonly host: string;
   readonly port: number;
-  /** null: no token. */
+  /** The file with the access token, or null for no token. */
   readonly tokenFile: string | null;
   /** Enables HTTPS with operator certificates (secure-page.ts). null: HTTP. */
   readonly certificateFile: string | null;

@@ -18,7 +18,7 @@ export function logViolationsTo(log: LogError): void {
   counts.clear();
 }
 
-/** `found`: the values that disagree. A lasting violation is logged the 1st, 2nd, 4th, 8th time and so on. */
+/** Counts a violation. `found` has the values that disagree. A lasting violation is logged the 1st, 2nd, 4th, 8th time and so on. */
 export function violated(invariant: Invariant, found: object): void {
   const count = (counts.get(invariant) ?? 0) + 1;
   counts.set(invariant, count);

@@ -30,7 +30,7 @@ export class PrometheusPage {
     for (const [labels, value] of samples) counter.inc(labels, value);
   }
 
-  /** `bounds`: indexes of LATENCY_BOUNDS_SECONDS. */
+  /** Adds a histogram. `bounds` has indexes of LATENCY_BOUNDS_SECONDS. */
   histogram(
     name: string,
     help: string,
@@ -94,13 +94,13 @@ export class PrometheusPage {
 }
 
 export interface ProcessNumbers {
-  /** Milliseconds since 1970. */
+  /** The process's start, in milliseconds since 1970. */
   readonly startedAt: number;
   readonly cpuSeconds: number;
   readonly residentBytes: number;
 }
 
-/** Of this process, now. */
+/** The current resource usage of this process. */
 export function processNumbers(): ProcessNumbers {
   const { user, system } = process.cpuUsage();
   return {

@@ -18,7 +18,7 @@ async function loadX509(): Promise<typeof import("@peculiar/x509")> {
 type X509 = Awaited<ReturnType<typeof loadX509>>;
 
 const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
-/** RFC 5280 section 4.2.1.12. */
+/** The extended key usages of RFC 5280, section 4.2.1.12. */
 const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
 const DAY_MS = 86_400_000;
@@ -28,7 +28,7 @@ const OPERATOR_DAYS = 1;
 /** Certificates are backdated, to tolerate clock skew. */
 const BACKDATE_MS = 3_600_000;
 
-/** PEM texts. */
+/** A certificate and its private key, in PEM. */
 export interface CertificateAndKey {
   readonly cert: string;
   readonly key: string;
@@ -49,7 +49,7 @@ async function importKey({ PemConverter }: X509, pem: string): Promise<CryptoKey
   return await crypto.subtle.importKey("pkcs8", der, ALGORITHM, false, ["sign"]);
 }
 
-/** RFC 5280 section 4.1.2.2: positive, at most 20 bytes. */
+/** Creates a serial number, which must be positive and at most 20 bytes (RFC 5280, section 4.1.2.2). */
 function serialNumber(suffix = ""): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   bytes[0] = ((bytes[0] ?? 0) & 0x7f) | 0x40;
@@ -123,7 +123,7 @@ export function newKeyPair(): { publicKey: Uint8Array; key: string } {
   };
 }
 
-/** null: not a public key of newKeyPair's kind. */
+/** Imports a public key, or returns null if it is not of newKeyPair's kind. */
 export function importPublicKey(der: Uint8Array): Promise<CryptoKey | null> {
   return crypto.subtle.importKey("spki", new Uint8Array(der), ALGORITHM, true, ["verify"]).catch(() => null);
 }
@@ -150,7 +150,7 @@ export async function issueGrant(ca: Signer, scope: GrantScope, lifetimeMs: numb
   return await issue(ca, scope.tenant, urisOfScope(scope).map(uriName), [CLIENT_AUTH], lifetimeMs / DAY_MS);
 }
 
-/** The same for a key that stays with the grant's issuer. Returns PEM. */
+/** Signs a grant's certificate for a key that stays with the grant's issuer. Returns PEM. */
 export async function certifyGrant(ca: Signer, publicKey: CryptoKey, scope: GrantScope, expiresMs: number): Promise<string> {
   return await certify(
     ca,

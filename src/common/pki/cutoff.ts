@@ -4,7 +4,7 @@
  */
 import { randomInt } from "node:crypto";
 
-/** In hexadecimal. It leaves 78 random bits in a serial number. */
+/** The length of a cutoff in hexadecimal digits. It leaves 78 random bits in a serial number. */
 const CUTOFF_DIGITS = 12;
 const RANDOM_STEP_MAX_MS = 1_000_000;
 /** A cutoff is a time. Fewer than 1 in 400 random serial numbers end with one that is within ten years of now. */
@@ -25,7 +25,7 @@ export function laterThan(previous: number): number {
   return nowMs > previous ? nowMs : previous + randomInt(1, RANDOM_STEP_MAX_MS);
 }
 
-/** `previous`: the suffix of the tenant's newest cutoff, or empty. */
+/** Creates a later cutoff than `previous`, which is the suffix of the tenant's newest cutoff, or empty. */
 export function nextCutoff(tenant: string, previous: string): Cutoff {
   const number = laterThan(Number.parseInt(previous || "0", 16));
   return { tenant, suffix: number.toString(16).padStart(CUTOFF_DIGITS, "0") };
@@ -42,7 +42,7 @@ export function cutoffEntry({ tenant, suffix }: Cutoff): [name: string, line: st
   return [`cutoff-${suffix}-${tenant}`, `# revoked-all=${tenant},${suffix};`];
 }
 
-/** null for any other line of pki/revoked. */
+/** The cutoff in a cutoff line, or null for any other line of pki/revoked. */
 export function parseCutoff(line: string): Cutoff | null {
   const [, tenant, suffix] = CUTOFF_LINE.exec(line) ?? [];
   return tenant === undefined || suffix === undefined ? null : { tenant, suffix };

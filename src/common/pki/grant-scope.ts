@@ -52,7 +52,10 @@ export function urisOfScope({ cluster, tenant, label, namespaces }: GrantScope):
   ];
 }
 
-/** null: not a grant. A URI that is not understood may be a restriction of a later release, so it makes the whole grant invalid. */
+/**
+ * The scope in a certificate's URIs, or null if it is not a grant. A URI that is not understood may be a restriction of a later release, so
+ * it makes the whole grant invalid.
+ */
 export function scopeOfUris([first = "", ...rest]: readonly string[]): GrantScope | null {
   const [, cluster, tenant] = GRANT_URI.exec(first) ?? [];
   if (cluster === undefined || tenant === undefined || !TENANT_NAME_PATTERN.test(tenant)) return null;
@@ -74,12 +77,12 @@ export function uncovered(old: GrantScope, next: GrantScope): GrantedNamespace[]
   return old.namespaces.filter((needed) => !next.namespaces.some((entry) => covers(entry, needed)));
 }
 
-/** null: not a grant. @throws Error if `pem` is no certificate */
+/** The certificate's scope, or null if it is not a grant. @throws Error if `pem` is no certificate */
 export function scopeOfCertificate(pem: string): GrantScope | null {
   return scopeOfUris(uriNames(new X509Certificate(pem).subjectAltName));
 }
 
-/** In upper case. null: not a grant. */
+/** The certificate's serial number in upper case, or null if it is not a grant. */
 export function grantSerialOf(pem: string): string | null {
   return scopeOfCertificate(pem) === null ? null : new X509Certificate(pem).serialNumber;
 }

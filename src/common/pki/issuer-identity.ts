@@ -22,14 +22,17 @@ export function urisOfIssuer({ cluster, tenant, label }: IssuerIdentity): string
   return [`spiffe://${cluster}/issuer/${tenant}`, ...(label === "" ? [] : [LABEL_PREFIX + label])];
 }
 
-/** null: not an issuer. A URI that is not understood may be a restriction of a later release, so it makes the certificate invalid. */
+/**
+ * The issuer that a certificate's URIs name, or null if they name none. A URI that is not understood may be a restriction of a later
+ * release, so it makes the certificate invalid.
+ */
 export function issuerOfUris([first = "", second = LABEL_PREFIX, ...rest]: readonly string[]): IssuerIdentity | null {
   const [, cluster, tenant] = ISSUER_URI.exec(first) ?? [];
   if (cluster === undefined || tenant === undefined || !TENANT_NAME_PATTERN.test(tenant)) return null;
   return second.startsWith(LABEL_PREFIX) && rest.length === 0 ? { cluster, tenant, label: second.slice(LABEL_PREFIX.length) } : null;
 }
 
-/** null: not an issuer. @throws Error if `pem` is no certificate */
+/** The issuer's identity, or null if the certificate is not an issuer's. @throws Error if `pem` is no certificate */
 export function issuerOfCertificate(pem: string): IssuerIdentity | null {
   return issuerOfUris(uriNames(new X509Certificate(pem).subjectAltName));
 }

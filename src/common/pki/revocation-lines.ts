@@ -27,13 +27,13 @@ export interface ParsedRevocations {
   readonly malformed: string | null;
 }
 
-/** As certificates and lists print it: lower case, without colons. null: no serial number. */
+/** A serial number as certificates and lists print it: lower case, without colons. Returns null if `text` is no serial number. */
 export function parseSerial(text: string): string | null {
   const serial = text.replaceAll(":", "").toLowerCase();
   return SERIAL_PATTERN.test(serial) ? serial : null;
 }
 
-/** `expiresMs`: that of a grant. Any other certificate stays revoked for good. */
+/** Formats a line of pki/revoked. `expiresMs` is the expiry of a grant. Any other certificate stays revoked for good. */
 export function revocationLine(serial: string, tenant: string, expiresMs?: number): string {
   return `${serial} ${tenant} ${expiresMs === undefined ? new Date().toISOString() : `until=${Math.ceil(expiresMs / 1_000)};`}`;
 }
@@ -42,12 +42,12 @@ export function horizonLine(horizonMs: number): string {
   return `# grants-expired=${horizonMs / 1_000};`;
 }
 
-/** In ms since the epoch; 0 for any other line. */
+/** The time in a horizon line, in ms since the epoch; 0 for any other line. */
 export function horizonOf(line: string): number {
   return Number(HORIZON.exec(line)?.[1] ?? 0) * 1_000;
 }
 
-/** Of a revoked grant, in ms since the epoch; infinite for any other line. */
+/** The expiry of a revoked grant, in ms since the epoch; infinite for any other line. */
 export function expiryOf(line: string): number {
   return Number(UNTIL.exec(line)?.[1] ?? Number.POSITIVE_INFINITY) * 1_000;
 }
@@ -62,12 +62,12 @@ export function isSuperseded(line: string, horizonMs: number): boolean {
   return expiryOf(line) <= horizonMs || (HORIZON.test(line) && horizonOf(line) < horizonMs);
 }
 
-/** Also as openssl prints it: "serial=5C3F...". */
+/** The first word of a line, without a prefix such as openssl prints: "serial=5C3F...". */
 function firstWord(line: string): string {
   return (line.trim().split(/[\s,;#]/, 1)[0] ?? "").replace(/^(?:serial=|0x)/i, "");
 }
 
-/** `firstLine`: the number of the text's first line in its file. */
+/** `firstLine` is the number of the text's first line in its file. */
 export function parseRevocations(text: string, firstLine = 1): ParsedRevocations {
   const lines = new Map<string, string>();
   let malformed: string | null = null;

@@ -25,7 +25,7 @@ import {
 } from "./revocation-lines.ts";
 
 export const REVOKED_FILE = "revoked";
-/** At least two million revocations. */
+/** A file of this size holds at least two million revocations. */
 const FILE_MAX_BYTES = 256 * MIB;
 /** A node holds the lock while it rewrites the file. A suspended process must not block a command forever. */
 const LOCK_TIMEOUT_MS = 30_000;
@@ -42,7 +42,7 @@ function descriptor(fd: number): { readonly fd: number } & Disposable {
   return { fd, [Symbol.dispose]: () => closeSync(fd) };
 }
 
-/** Durable when it returns. It keeps the encoding that an editor has given the file. @throws Error, one line; the system's error */
+/** Appends lines durably. It keeps the encoding that an editor has given the file. @throws Error, one line; the system's error */
 function append(directory: string, lines: Iterable<string>): void {
   const path = join(directory, REVOKED_FILE);
   using file = descriptor(openOwned(path, "a"));
@@ -123,7 +123,7 @@ export class RevokedList {
   readonly #isShared: boolean;
   readonly #file: ReloadedFile<ParsedRevocations>;
   readonly #lines = new Map<string, string>();
-  /** In force, but not in the file yet. */
+  /** The revocations that are in force, but not in the file yet. */
   readonly #unwritten = new Map<string, string>();
   #writeFailure: string | null = null;
   #parsed = NOTHING_PARSED;
@@ -133,7 +133,10 @@ export class RevokedList {
   #cutoffs = new Cutoffs();
   #changes = 0;
 
-  /** `isShared`: a cluster has the revocations too, so a line that is deleted from the file returns. @throws Error if any line is invalid */
+  /**
+   * `isShared` says that a cluster has the revocations too, so a line that is deleted from the file returns.
+   * @throws Error if any line is invalid
+   */
   constructor(directory: string, isShared = false) {
     const path = join(directory, REVOKED_FILE);
     this.#directory = directory;
@@ -165,7 +168,7 @@ export class RevokedList {
     return this.#cutoffs;
   }
 
-  /** Grows with every change. */
+  /** A counter that grows with every change. */
   get changes(): number {
     return this.#changes;
   }
@@ -174,7 +177,7 @@ export class RevokedList {
     return this.#file.failure ?? this.#file.value?.malformed ?? null;
   }
 
-  /** For kiseki status; null: the file and the revocations in force are the same. */
+  /** The problem that kiseki status shows, or null if the file and the revocations in force are the same. */
   get problem(): string | null {
     if (this.#readFailure !== null) return `pki/revoked can't be read in full, so earlier revocations stay in force: ${this.#readFailure}`;
     return this.#writeFailure === null

@@ -14,7 +14,7 @@ const recordSchema = z.object({
   expiresMs: z.int(),
   /** `ns` is the namespace's original name. 0.3.0 recorded only `name`, the name at the time of issue. */
   namespaces: z.array(z.object({ name: z.string(), isWritable: z.boolean(), snapshot: z.string(), ns: z.string().optional() })),
-  /** The serial number of its issuer. Absent: the holder of the CA has signed it. */
+  /** The serial number of the grant's issuer. Absent: the holder of the CA has signed it. */
   issuer: z.string().optional(),
 });
 export type StoredGrant = z.infer<typeof recordSchema>;
@@ -34,7 +34,7 @@ export function parseGrantName(name: string): { tenant: string; serial: string }
   return { tenant, serial };
 }
 
-/** Of a record that is a file, relative to the pki directory. */
+/** The path of a record that is a file, relative to the pki directory. */
 export function grantPath(tenant: string, serial: string): string {
   return `grants/${tenant}/${serial}.json`;
 }
@@ -49,7 +49,7 @@ export function grantText(record: StoredGrant): string {
   return `${JSON.stringify(record)}\n`;
 }
 
-/** null: a crash has left it incomplete, or the name is not its own. */
+/** Parses a grant's record. Returns null if a crash has left it incomplete, or the name is not its own. */
 export function parseGrant(name: string, content: Uint8Array | string): TenantGrant | null {
   const { tenant } = parseGrantName(name);
   try {

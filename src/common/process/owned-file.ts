@@ -2,7 +2,7 @@ import { constants, fchownSync, openSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 
 const { O_APPEND, O_CREAT, O_EXCL, O_NOFOLLOW, O_WRONLY } = constants;
-/** As open(2) has them for "a" and "wx". */
+/** The flags of open(2) for "a" and "wx". */
 const FLAGS = { a: O_WRONLY | O_CREAT | O_APPEND, wx: O_WRONLY | O_CREAT | O_EXCL } as const;
 
 /**

@@ -12,17 +12,20 @@ const COMMAND_NAME = "the passphrase command";
 /** Bytes of a passphrase command's output at most. A password manager may print notes after the first line. */
 const OUTPUT_MAX_BYTES = 1 << 20;
 
-/** Plain data, because it is part of a mount's settings. */
+/** A passphrase's source is plain data, because it is part of a mount's settings. */
 export type PassphraseSource = { readonly file: string } | { readonly command: string };
 
-/** null: neither was given, so the terminal is asked. `option` is the options' common prefix. @throws CommandError if both were */
+/**
+ * The passphrase's file or command, or null if neither was given, so the terminal is asked. `option` is the options' common prefix.
+ * @throws CommandError if both were
+ */
 export function passphraseSource(file: string | undefined, command: string | undefined, option = "--passphrase"): PassphraseSource | null {
   if (file !== undefined && command !== undefined)
     throw new CommandError(ExitStatus.usage, `give either ${option}-file or ${option}-command`);
   return file !== undefined ? { file } : command !== undefined ? { command } : null;
 }
 
-/** Undecoded. @throws CommandError, or the system's error */
+/** Reads a passphrase's bytes without decoding them. @throws CommandError, or the system's error */
 export function readPassphrase(source: PassphraseSource): Buffer {
   return "file" in source ? readPassphraseFile(source.file) : runPassphraseCommand(source.command);
 }
@@ -75,7 +78,7 @@ function emptyLine(path: string): CommandError {
   return new CommandError(ExitStatus.failure, `${path}: the first line is empty; it must be the passphrase`);
 }
 
-/** As readPassphrase, for a passphrase that is being set. */
+/** Reads a passphrase like readPassphrase, and checks that it is fit to be set. */
 export function readNewPassphrase(source: PassphraseSource): Buffer {
   const path = "file" in source ? source.file : COMMAND_NAME;
   const content = readPassphrase(source);

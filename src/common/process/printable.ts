@@ -12,7 +12,7 @@ export function printable(text: string): string {
   });
 }
 
-/** For lists of paths, where no two may look alike: it doubles a backslash, and tells the character \u0085 from the byte \x85. */
+/** Escapes a path for a list, where no two may look alike. It doubles a backslash, and tells the character \u0085 from the byte \x85. */
 export function printablePath(text: string): string {
   return printable(text.replaceAll("\\", "\\\\").replace(/[\u0080-\u009f]/g, (char) => `\\u00${char.charCodeAt(0).toString(16)}`));
 }

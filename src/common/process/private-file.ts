@@ -8,7 +8,7 @@ const ACL_HEADER_BYTES = 4;
 const ACL_ENTRY_BYTES = 8;
 /** A private file's ACL has five entries, so a much longer one need not be read. */
 const ACL_MAX_BYTES = 1_024;
-/** linux/posix_acl.h */
+/** The ACL tags of linux/posix_acl.h. */
 const ACL_USER_OBJ = 0x01;
 const ACL_USER = 0x02;
 const ACL_MASK = 0x10;

@@ -46,7 +46,7 @@ export async function replaceFile(
 }
 
 interface ReplaceOptions {
-  /** "owned": as openOwned creates it, for a file that both root and the node's user change. */
+  /** The file's mode. "owned" creates it as openOwned does, for a file that both root and the node's user change. */
   readonly mode?: number | "owned";
   readonly temporary?: string;
   /** The file describes a running process, so it need not survive power loss, and nothing waits for the disk. */

@@ -5,7 +5,7 @@
  * The application is waiting at the held time, so a lease that was valid then covers the call.
  */
 
-/** 0: the clock runs. */
+/** The time at which the clock is held, or 0 while it runs. */
 let heldMs = 0;
 
 export function requestNowMs(): number {

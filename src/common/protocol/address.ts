@@ -1,4 +1,4 @@
-/** HOST:PORT, with IPv6 addresses in brackets: "[::1]:9100". */
+/** An address is HOST:PORT, with IPv6 addresses in brackets: "[::1]:9100". */
 
 export interface Address {
   readonly host: string;

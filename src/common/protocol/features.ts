@@ -7,7 +7,7 @@ import type { OpName } from "./messages.ts";
 export interface FeatureSpec {
   /** Requests that are sent only to a peer with this flag. */
   readonly ops: readonly OpName[];
-  /** The first release that has it. */
+  /** The first release that has the feature. */
   readonly since: string;
   /** Completes "the node does not support ...". */
   readonly description: string;

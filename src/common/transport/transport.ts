@@ -10,7 +10,7 @@
  * request id. Recalls use the same connection in the other direction.
  */
 
-/** PEM texts. `ca` is the cluster CA that the peer's certificate must chain to; `cert` and `key` are one's own. */
+/** A TLS identity, in PEM. `ca` is the cluster CA that the peer's certificate must chain to; `cert` and `key` are one's own. */
 export interface TlsIdentity {
   readonly ca: string;
   readonly cert: string;
@@ -62,13 +62,13 @@ export interface Connection {
   readonly closed: boolean;
   /** Bytes ever given to send(). */
   readonly acceptedBytes: number;
-  /** Bytes of those that the transport has copied out: parts that end at or before this position may be changed. */
+  /** The number of accepted bytes that the transport has copied out: parts that end at or before this position may be changed. */
   readonly writtenBytes: number;
 }
 
 export interface RejectedCertificate {
   readonly serial: string;
-  /** The cluster's CA has signed it. Otherwise the peer may have chosen the serial number. */
+  /** Whether the cluster's CA has signed the certificate. Otherwise the peer may have chosen the serial number. */
   readonly isSigned: boolean;
 }
 
@@ -76,7 +76,7 @@ export interface ListenOptions {
   /** Whether the heartbeats of connected clients are queueing. New connections then wait. */
   readonly hasBacklog?: (() => boolean) | undefined;
   readonly host: string;
-  /** 0 takes any free port; see Listener.port. */
+  /** The port to listen on. 0 takes any free port; see Listener.port. */
   readonly port: number;
   readonly tls: TlsIdentity;
   /** Called for peers that are rejected before they become a connection (no certificate, another CA, expired). */

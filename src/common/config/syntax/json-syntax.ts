@@ -12,7 +12,7 @@ const EXPECTED = {
   end: "unexpected text after the end",
 };
 
-/** "line 3: trailing comma". Quotes nothing of the text. */
+/** Describes a syntax error, such as "line 3: trailing comma". Quotes nothing of the text. */
 export function jsonSyntaxError(text: string): string {
   const at = (index: number, what: string): string => `line ${text.slice(0, index).split("\n").length}: ${what}`;
   const closers: string[] = [];

@@ -13,7 +13,7 @@ export function parseSize(text: string): number | null {
   return Number.isSafeInteger(bytes) ? bytes : null;
 }
 
-/** "256M": the largest unit that divides it, as parseSize reads it back. */
+/** Formats a size in the largest unit that divides it, such as "256M". parseSize reads it back. */
 export function formatSize(bytes: number): string {
   const unit = ["P", "T", "G", "M", "K"].find((name) => bytes > 0 && bytes % (SIZE_UNITS[name] ?? 1) === 0) ?? "";
   return `${bytes / (SIZE_UNITS[unit] ?? 1)}${unit}`;
@@ -49,7 +49,7 @@ const TERM = /(\d{1,12}(?:\.\d{1,6})?)\s*([A-Za-z]+)\s*/gy;
 /** Slurm's [DAYS-]HH:MM:SS and DAYS-HH:MM. "30:00" is refused: it is minutes and seconds to Slurm, hours and minutes on a clock. */
 const CLOCK = /^(?:(\d{1,5})-(?=\d\d?:)|(?=\d+:\d+:))(\d{1,6}):([0-5]\d)(?::([0-5]\d))?$/;
 
-/** "90s", "1h30m", "2 days": each unit at most once, the largest first. */
+/** Parses "90s", "1h30m", "2 days": each unit at most once, the largest first. */
 function sumOfTerms(text: string): number | null {
   let [ms, length, previousUnitMs] = [0, 0, Number.POSITIVE_INFINITY];
   for (const [term, number, unit = ""] of text.matchAll(TERM)) {
@@ -85,7 +85,10 @@ export function parseSeconds(text: string): number | null {
   return parseDuration(text, SECOND_MS);
 }
 
-/** For settings that are named after their unit, such as trash_days: "14" and "2w" are 14. null unless it is a whole number of the unit. */
+/**
+ * Parses a setting that is named after its unit, such as trash_days: "14" and "2w" are 14. Returns null unless the duration is a whole
+ * number of the unit.
+ */
 export function parseDurationIn(text: string, unitMs: number): number | null {
   if (text.trim() !== "" && !Number.isNaN(Number(text))) return parseQuantity(text);
   const ms = parseDuration(text, null);

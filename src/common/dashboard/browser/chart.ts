@@ -42,7 +42,7 @@ const lonePoints = ({ data }: uPlot, line: number): number[] =>
 const onlyTens = (_plot: uPlot, steps: number[]): (number | null)[] =>
   steps.map((step) => (Math.abs(Math.log10(step) - Math.round(Math.log10(step))) < 1e-6 ? step : null));
 
-/** 16:32:05, of seconds since 1970. */
+/** Formats seconds since 1970 as a time of day, such as 16:32:05. */
 const timeOf = (seconds: number): string => new Date(seconds * 1_000).toTimeString().slice(0, 8);
 
 export interface ChartOptions {
@@ -51,7 +51,7 @@ export interface ChartOptions {
   readonly text: (value: number) => string;
   /** The axis extends at least to this value. */
   readonly max?: number;
-  /** Its steps are powers of two, as the units are. */
+  /** Whether the values are bytes. The axis then has steps that are powers of two, as the units are. */
   readonly inBytes?: boolean;
   /** A base-10 logarithmic axis, so that much smaller values stay visible. */
   readonly isLogarithmic?: boolean;

@@ -2,7 +2,7 @@
 import type { PageColumn, PageTable } from "../page-data.ts";
 import { bytes, count, duration } from "./format.ts";
 
-/** As in the alerts of contrib/prometheus. */
+/** The used fraction that counts as nearly full, as in the alerts of contrib/prometheus. */
 const NEARLY_FULL = 0.9;
 
 function text(value: string | number | null, unit: PageColumn["unit"]): string {

@@ -1,7 +1,7 @@
 /** Rates and quantiles of the last minutes, computed from polled counters. */
 import type { PageCounters, PageSample } from "../page-data.ts";
 
-/** Two seconds apart: ten minutes. */
+/** This many points, two seconds apart, cover ten minutes. */
 const POINTS_MAX = 300;
 
 /** A column for each line of a chart; the first is the time in seconds since 1970. null: a gap. */

@@ -18,7 +18,7 @@ import { ownCommand, type Program, servingEnvironment } from "./own-command.ts";
 import { takeStartupWarnings } from "./startup-warnings.ts";
 import { whileServing } from "./stop-signal.ts";
 
-/** Between the settings, one line of JSON, and the secrets on standard input. */
+/** The separator between the settings, one line of JSON, and the secrets on standard input. */
 const NEWLINE = 0x0a;
 /** Settings and credentials have some 10 KiB. */
 const INPUT_MAX_BYTES = 1 << 20;
@@ -52,20 +52,21 @@ export interface Launch extends Program {
 }
 
 export interface BackgroundStart<C> {
-  /** Default: this binary and environment, with the log as standard error. */
+  /** How to start the child. The default is this binary and environment, with the log as standard error. */
   readonly launch?: Launch;
   /** The subcommand that runs the background process. */
   readonly command: readonly string[];
-  /** Its name in messages: "the mount process". */
+  /** The child's name in messages: "the mount process". */
   readonly name: string;
   readonly config: C;
-  /** null: this process's standard error. */
+  /** The child's log file, or null for this process's standard error. */
   readonly logFile: string | null;
   /** Passed to the child as raw bytes, and then wiped. */
   readonly secrets: Uint8Array;
   /**
-   * false keeps the child in this session, for a caller that waits for it. The scheduler shares CPUs between sessions first (sched(7),
-   * autogroup), so on busy CPUs a mount and its applications slow each other down if their sessions differ. Default: true.
+   * Whether the child gets its own session. false keeps the child in this session, for a caller that waits for it. The scheduler shares
+   * CPUs between sessions first (sched(7), autogroup), so on busy CPUs a mount and its applications slow each other down if their sessions
+   * differ. Default: true.
    */
   readonly isDetached?: boolean;
   /** A descriptor that the child gets as its number 3. This process closes it. */

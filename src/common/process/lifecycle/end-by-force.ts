@@ -21,7 +21,7 @@ function userOf(pid: number): number | null {
   }
 }
 
-/** The name of a process's executable, or null as above. A replaced binary shows as "... (deleted)". */
+/** The name of a process's executable, or null if it cannot be read. A replaced binary shows as "... (deleted)". */
 function programOf(pid: number): string | null {
   try {
     return basename(readlinkSync(`/proc/${pid}/exe`).replace(/ \(deleted\)$/, ""));
@@ -53,7 +53,10 @@ export function endByForce(entry: RuntimeEntry, path: string | null, mount: Moun
   return why ?? signalProcess(entry, path, mount, "SIGKILL");
 }
 
-/** As endByForce, but the process flushes and wipes its cache before it exits. `mount` null: it is not mounted any more. @throws LibcError */
+/**
+ * Stops a process like endByForce, but it flushes and wipes its cache before it exits. `mount` is null if it is not mounted any more.
+ * @throws LibcError
+ */
 export function askToStop(entry: RuntimeEntry, path: string | null, mount: MountEntry | null): string | null {
   return signalProcess(entry, path, mount, "SIGUSR2");
 }
@@ -77,7 +80,7 @@ function signalProcess(entry: RuntimeEntry, path: string | null, mount: MountEnt
   }
 }
 
-/** null: the kernel lacks the call, or a container's seccomp filter hides it. @throws LibcError */
+/** A pidfd for the process, or null if the kernel lacks the call, or a container's seccomp filter hides it. @throws LibcError */
 function openPidfd(pid: number): number | null {
   if (!new Kernel().has("pidfd")) return null;
   try {

@@ -41,7 +41,7 @@ test("a pid that was used again is not the mount's process", () => {
 });
 
 test("a process that has ended is not running, though nobody has waited for it", async () => {
-  // Not a shell, which reaps its children between two commands.
+  // The parent is not a shell, which reaps its children between two commands.
   const program = "import os, time; pid = os.fork(); pid or os._exit(0); os.write(1, b'%d' % pid); time.sleep(60)";
   const parent = Bun.spawn(["python3", "-c", program], { stdout: "pipe" });
   try {

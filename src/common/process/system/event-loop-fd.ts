@@ -4,8 +4,8 @@ import { readdirSync } from "node:fs";
 import { unwatch } from "#ffi/libc/epoll.ts";
 
 /**
- * Each event loop has one. Ours is the one that watches a newly created socket. /proc/self/fdinfo would show that too, but before Linux 5.14
- * only root can read it in a process that forbids core dumps. Returns null without /proc or Unix sockets.
+ * Each event loop has an epoll descriptor. Ours is the one that watches a newly created socket. /proc/self/fdinfo would show that too, but
+ * before Linux 5.14 only root can read it in a process that forbids core dumps. Returns null without /proc or Unix sockets.
  */
 export function findEventLoopFd(): number | null {
   try {

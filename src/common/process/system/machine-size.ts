@@ -6,12 +6,12 @@ import { minOf } from "#common/arrays.ts";
 import { type MountEntry, parseMountinfo } from "./mountinfo.ts";
 
 export interface MachineSize {
-  /** A quota can make it a fraction. */
+  /** The number of usable CPUs. A quota can make it a fraction. */
   readonly cpus: number;
   readonly memoryBytes: number;
 }
 
-/** "" if the file is missing or hidden. */
+/** The file's text, or "" if the file is missing or hidden. */
 function textOf(path: string): string {
   try {
     return readFileSync(path, "latin1");
@@ -42,7 +42,7 @@ function least(limits: readonly number[]): number {
   return minOf(limits.filter((limit) => limit > 0));
 }
 
-/** Infinity where there is no limit. `proc`: the process's directory in /proc. */
+/** The cgroup's limits, with Infinity where there is no limit. `proc`: the process's directory in /proc. */
 export function controlGroupLimits(proc = "/proc/self"): MachineSize {
   const memberships = textOf(join(proc, "cgroup"));
   const mounts = parseMountinfo(textOf(join(proc, "mountinfo")));

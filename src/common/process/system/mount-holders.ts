@@ -15,7 +15,7 @@ export function holderOfMount(device: string): string | null {
       if (!readFileSync(`/proc/${pid}/mountinfo`, "latin1").includes(` ${device} `)) continue;
       return `process ${pid} (${printable(readFileSync(`/proc/${pid}/comm`, "utf8").trim())})`;
     } catch {
-      // It has ended, or is another user's.
+      // The process has ended, or is another user's.
     }
   }
   return null;
@@ -34,7 +34,7 @@ export function namespacesWithMount({ mountpoint, device }: MountEntry): number[
       if (hasCopy) seen.add(namespace);
       return hasCopy;
     } catch {
-      // It has ended, or is another user's.
+      // The process has ended, or is another user's.
       return false;
     }
   });

@@ -6,7 +6,7 @@ import { readlinkSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
 import { type MountEntry, mountAt, mountOf, readMounts } from "./mountinfo.ts";
 
-/** "inside": the path passes through the mount. "remote": it passes through another network or FUSE filesystem. */
+/** Where a path leads. "inside": the path passes through the mount. "remote": it passes through another network or FUSE filesystem. */
 export type Place = "inside" | "remote" | "local";
 
 const REMOTE_TYPE = /^(nfs4?|lustre|gpfs|ceph|beegfs|panfs|wekafs|pvfs2|dvs|afs|cifs|smb3|autofs|fuse|fuse\..*)$/;
@@ -69,7 +69,7 @@ function copiesOf(mountpoint: string, mounts: readonly MountEntry[]): string[] {
     .map((mount) => join(mount.mountpoint, relative(mount.root, directory)));
 }
 
-/** null: the path is missing, inaccessible or no symbolic link. */
+/** The link's target, or null if the path is missing, inaccessible or no symbolic link. */
 function linkTarget(path: string): string | null {
   try {
     return readlinkSync(path);

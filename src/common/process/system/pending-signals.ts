@@ -3,7 +3,10 @@ import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { threadStatus } from "./thread-status.ts";
 
-/** From weakest to strongest. "terminating": it asks the process to end, but may have a handler. "unknown": the thread cannot be seen. */
+/**
+ * A thread's pending signal, from weakest to strongest. "terminating": it asks the process to end, but may have a handler. "unknown": the
+ * thread cannot be seen.
+ */
 export type PendingSignal = "none" | "incidental" | "other" | "terminating" | "fatal" | "unknown";
 
 function maskOf(...names: (keyof typeof constants.signals)[]): bigint {
@@ -27,7 +30,7 @@ const INCIDENTAL = maskOf(
   "SIGTTIN",
   "SIGTTOU",
 );
-/** In the flags of /proc/PID/stat: the thread is exiting because of a signal. */
+/** This bit in the flags of /proc/PID/stat says that the thread is exiting because of a signal. */
 const PF_SIGNALED = 0x400;
 /** The position of the flags among the fields that follow the command's name. */
 const STAT_FLAGS_FIELD = 6;

@@ -4,14 +4,14 @@ import { readFileSync } from "node:fs";
 const KIB = 1_024;
 /** `ulimit -v` for a mount with the default options, on a machine of any size: 8 GiB. */
 export const ADDRESS_SPACE_KIB = 8 * KIB * KIB;
-/** `ulimit -u` for such a mount. The runtime starts up to one thread for each core on demand. */
+/** `ulimit -u` for a mount with the default options. The runtime starts up to one thread for each core on demand. */
 export const TASKS = 512;
 
 /** The runtime, libfuse and ffi/ report these failures only as text. */
 const NO_TASK = /Failed to (spawn|start) .*thread|(fork\(\)|posix_spawnp?) failed: (errno 11\b|Resource temp)|EAGAIN.*posix_spawn/;
 const NO_MEMORY = /Out of memory|ENOMEM|Cannot allocate memory|failed: errno 12\b|address space/i;
 
-/** "" without /proc. */
+/** The file's text, or "" without /proc. */
 function textOf(path: string): string {
   try {
     return readFileSync(path, "latin1");
@@ -40,7 +40,7 @@ export function memoryLimitsBelow(kib: number): string[] {
   });
 }
 
-/** As memoryLimitsBelow, for the number of the user's processes and threads. */
+/** Names the limit on the user's processes and threads, if it is below `tasks`. */
 export function taskLimitsBelow(tasks: number): string[] {
   const { soft } = limitOf("Max processes");
   return soft < tasks ? [`ulimit -u is ${soft}`] : [];
@@ -59,7 +59,7 @@ export function limitsBehind(message: string): string | null {
   return `virtual memory is limited (${memory.join(", ")}); raise the limit, or lower cache_l1_max`;
 }
 
-/** For a child process that has died without a message: the limits that may be the cause. null: none is low. */
+/** Names the limits that may have killed a child process without a message, or returns null if none is low. */
 export function lowLimits(): string | null {
   const limits = [...memoryLimitsBelow(ADDRESS_SPACE_KIB), ...taskLimitsBelow(TASKS)];
   return limits.length === 0 ? null : `${limits.join(" and ")}, which may be too low`;

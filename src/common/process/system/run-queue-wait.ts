@@ -2,7 +2,7 @@ import { openSync, readSync } from "node:fs";
 
 const NS_PER_MS = 1e6;
 
-/** Three numbers of up to 20 digits. */
+/** This buffer holds three numbers of up to 20 digits. */
 const line = Buffer.alloc(64);
 /** Each thread has its own copy of this module, and so its own descriptor. Opening takes four times as long as reading. */
 let schedstat: number | undefined;

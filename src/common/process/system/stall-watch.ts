@@ -1,6 +1,6 @@
 /** Gives each call on a cache disk a deadline. A system call cannot be cancelled, so an overdue one continues without its caller. */
 
-/** Far above the latency of a busy hard disk, and below what applications take for a hang. */
+/** The deadline is far above the latency of a busy hard disk, and below what applications take for a hang. */
 const DEADLINE_TICKS = 10;
 /** Ticks are counted in place of time, so that a suspended process does not blame its disk. */
 const TICK_MS = 500;

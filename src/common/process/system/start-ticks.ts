@@ -11,7 +11,7 @@ const STATE_AT = 0;
 const THREADS_AT = 17;
 const START_TICKS_AT = 19;
 
-/** null: there is no such process. */
+/** A process's state from /proc, or null if there is no such process. */
 function statOf(pid: number): { isZombie: boolean; threads: number; startTicks: string | null } | null {
   try {
     // Read the main thread's entry, which has the same value: qemu-user fakes a process's own /proc/PID/stat.

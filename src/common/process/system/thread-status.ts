@@ -4,7 +4,10 @@ import { readFileSync, readlinkSync } from "node:fs";
 /** The words of a field, such as "Groups". */
 type StatusField = (name: string) => string[];
 
-/** null: the thread has ended, is hidden, or is in another pid namespace; or /proc belongs to another one, and so shows another thread. */
+/**
+ * The fields of /proc/PID/status, or null if the thread has ended, is hidden, or is in another pid namespace; or /proc belongs to another
+ * one, and so shows another thread.
+ */
 export function threadStatus(pid: number): StatusField | null {
   try {
     if (pid === 0 || readlinkSync("/proc/self") !== String(process.pid)) return null;

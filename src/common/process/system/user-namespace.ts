@@ -9,7 +9,7 @@ const ALL_IDS = 2 ** 32 - 1;
 /** The kernel's default of kernel.overflowuid. */
 const OVERFLOW_UID = 65_534;
 
-/** null: there is no such file, as on a kernel without user namespaces. */
+/** The numbers in each line of a file, or null if there is no such file, as on a kernel without user namespaces. */
 function numbersIn(path: string): number[][] | null {
   try {
     const lines = readFileSync(path, "latin1").trim().split("\n");

@@ -6,7 +6,7 @@ import { OPERATIONS, type OpName, type RequestOf, type ResponseOf } from "../mes
 import { type Operation, struct, type Tuple, text } from "./fields.ts";
 import { packMessage, packParts, unpackMessage } from "./msgpack.ts";
 
-/** Longer error texts are truncated. */
+/** Error texts are truncated to this length. */
 const ERROR_TEXT_MAX_LENGTH = 1_000;
 const errorMessage = struct({ code: text(ERROR_TEXT_MAX_LENGTH), message: text(ERROR_TEXT_MAX_LENGTH) });
 

@@ -22,7 +22,7 @@ export interface Tuple<T> extends Codec<T> {
 }
 
 interface Struct<T> extends Tuple<T> {
-  /** The length of its array, with the optional fields. */
+  /** The length of the value's array, with the optional fields. */
   readonly length: number;
 }
 
@@ -113,7 +113,7 @@ function each<In, Out>(values: unknown, max: number, convert: (value: In, what: 
   return result;
 }
 
-/** Up to `max` values of one kind. */
+/** A list of up to `max` values of one kind. */
 export function list<T>(item: Field<T>, max: number): Codec<T[]> {
   const { encode, decode } = codecOf(item);
   return { encode: (values, what) => each(values, max, encode, what), decode: (input, what) => each(input, max, decode, what) };
@@ -125,12 +125,12 @@ export function tuple(input: unknown, length: number, what: string): unknown[] {
   return input;
 }
 
-/** In a struct: the fields of `nested` stand directly in the outer array. */
+/** In a struct, the fields of `nested` stand directly in the outer array. */
 export function inline<T>(nested: Struct<T>): Codec<T> & { readonly inlineLength: number } {
   return { ...nested, inlineLength: nested.length };
 }
 
-/** At the end of a struct: omitted from the array if undefined, since older releases accept no further field. */
+/** A field at the end of a struct that is omitted from the array if undefined, since older releases accept no further field. */
 export function optional<T>(field: Field<T>): Codec<T> & { readonly isOptional: true } {
   return { ...codecOf(field), isOptional: true };
 }

@@ -21,7 +21,7 @@ export function pathText(bytes: Buffer): string {
   return text;
 }
 
-/** For system calls: given a string, node:fs would replace the escapes by U+FFFD. */
+/** A path's bytes, for system calls. Given a string, node:fs would replace the escapes by U+FFFD. */
 export function pathBytes(text: string): Buffer {
   if (text.isWellFormed()) return Buffer.from(text);
   const parts = text.split(ESCAPED_BYTE);

@@ -2,12 +2,12 @@
 
 /** struct cxi_auth_key of fi_cxi(7). Service IDs are allocated per adapter, so they can differ within one machine. */
 export interface CxiAuthKey {
-  /** One for all adapters, or one each for cxi0, cxi1, ... */
+  /** One service ID for all adapters, or one each for cxi0, cxi1, ... */
   readonly services: readonly number[];
   readonly vni: number;
 }
 
-/** null: not set. */
+/** The settings of a fabric. Each is null if it is not set. */
 export interface FabricOptions {
   readonly pkey: number | null;
   readonly serviceLevel: number | null;
@@ -17,7 +17,7 @@ export interface FabricOptions {
 
 export const NO_FABRIC_OPTIONS: FabricOptions = { pkey: null, serviceLevel: null, trafficClass: null, authKey: null };
 
-/** As entries of MOUNT_OPTIONS. */
+/** The fabric options, as entries of MOUNT_OPTIONS. */
 export const FABRIC_OPTIONS = [
   {
     name: "fabric_pkey",
@@ -42,7 +42,7 @@ export const FABRIC_OPTIONS = [
 
 export type FabricOptionName = (typeof FABRIC_OPTIONS)[number]["name"];
 
-/** Decimal, or hexadecimal with 0x. */
+/** Parses an integer in decimal, or hexadecimal with 0x. */
 function integer(text: string, min: number, max: number): number | null {
   const value = /^(\d{1,10}|0x[0-9a-f]{1,8})$/i.test(text) ? Number(text) : Number.NaN;
   return value >= min && value <= max ? value : null;
@@ -61,7 +61,7 @@ function parseAuthKey(text: string): CxiAuthKey | null {
   return vni !== null && rest.length === 0 && services.every((service) => service !== null) ? { services, vni } : null;
 }
 
-/** For each option: a description of valid values, and a parser that returns null for an invalid one. */
+/** Each fabric option has a description of valid values, and a parser that returns null for an invalid one. */
 export const FABRIC_VALUES = {
   fabric_pkey: ["a P_Key from 0x0001 to 0xffff, such as 0x8001", parsePkey],
   fabric_sl: ["a service level from 0 to 15", (text: string) => integer(text, 0, 15)],

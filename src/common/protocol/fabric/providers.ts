@@ -9,12 +9,12 @@ import { isIP } from "node:net";
 export interface FabricProvider {
   /** The name in the protocol. For libfabric's providers it matches fi_info(7). */
   readonly name: string;
-  /** Its name in later versions of libfabric. Options accept both; the protocol keeps the first. */
+  /** The provider's name in later versions of libfabric. Options accept both; the protocol keeps the first. */
   readonly laterName?: string;
   /** The provider that a node opens instead where its libfabric has this one under neither name. */
   readonly substitute?: string;
   readonly library: "libfabric" | "ibverbs" | "libc";
-  /** In `-o transport=`; libfabric:NAME names any of them. */
+  /** The provider's name in `-o transport=`, or null if it has none. libfabric:NAME names any provider. */
   readonly option: string | null;
   /** Selected by default if the machine has the device. */
   readonly isAutomatic: boolean;
@@ -24,14 +24,14 @@ export interface FabricProvider {
   readonly address: "connection" | "any";
   /** An endpoint is polled for this long after its last use, before it is closed. */
   readonly settleMs: number;
-  /** It accepts FI_DELIVERY_COMPLETE, but completes a write before the bytes are in the peer's memory. */
+  /** Whether the provider accepts FI_DELIVERY_COMPLETE, but completes a write before the bytes are in the peer's memory. */
   readonly lacksDeliveryComplete?: boolean;
 }
 
 /** The fabric for sites without RDMA: a plain TCP connection (src/common/transport/tcp-direct). */
 export const TCP_DIRECT = "tcp-direct";
 
-/** Best first. */
+/** The fabric providers, best first. */
 export const FABRIC_PROVIDERS: readonly FabricProvider[] = [
   {
     name: "cxi",
@@ -95,7 +95,7 @@ export const FABRIC_PROVIDERS: readonly FabricProvider[] = [
   },
 ];
 
-/** "auto": providers that have a device here; "tcp": no fabric; otherwise the providers to use, best first. */
+/** The transports to try. "auto": providers that have a device here; "tcp": no fabric; otherwise the providers to use, best first. */
 export type TransportChoice = "auto" | "tcp" | readonly string[];
 
 /** The address to bind an endpoint to. @param named --fabric-interface @param connection the local TLS address, or null if unknown */

@@ -36,7 +36,7 @@ const fabricName = text(64);
 const word = bytes(8);
 const offset = integer(0, SEALED_CHUNK_MAX_BYTES);
 const length = integer(1, SEALED_CHUNK_MAX_BYTES);
-/** From the start of the client's memory. */
+/** An offset from the start of the client's memory. */
 const at = integer(0, RDMA_MEMORY_MAX_BYTES);
 const receiptOrEmpty = bytes(0, RECEIPT_BYTES);
 
@@ -55,7 +55,7 @@ export const MEMBER_ROLES = ["owner", "replica", "other"] as const;
 const member = struct({
   address,
   role: oneOf(MEMBER_ROLES),
-  /** Its fabrics, by libfabric's provider names. TLS is always available. */
+  /** The member's fabrics, by libfabric's provider names. TLS is always available. */
   fabrics: list(fabricName, FABRICS_MAX),
 });
 /** A live cluster node. */
@@ -63,9 +63,12 @@ export type Member = TypeOf<typeof member>;
 const members = list(member, MEMBERS_MAX);
 
 const chunkServer = struct({
-  /** HOST:PORT, or :PORT for the host by which the client reached the node. Clients hash this text, so it must outlast a restart. */
+  /**
+   * The server's HOST:PORT, or :PORT for the host by which the client reached the node. Clients hash this text, so it must outlast a
+   * restart.
+   */
   address,
-  /** false: it serves only reads. */
+  /** Whether the server accepts uploads. Otherwise it serves only reads. */
   takesUploads: flag,
 });
 /** A process that serves chunk-only connections. */
@@ -127,7 +130,7 @@ export const CHUNK_OPS = {
     61,
     {
       provider: fabricName,
-      /** One that discover listed for the provider, or empty for the first. */
+      /** A domain that discover listed for the provider, or empty for the first. */
       domain: fabricName,
       name: bytes(1, FABRIC_NAME_MAX_BYTES),
       base: word,

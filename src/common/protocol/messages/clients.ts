@@ -22,11 +22,11 @@ export type Holder = TypeOf<typeof holder>;
 
 const clientLoad = struct({
   info: inline(clientInfo),
-  /** The label of its grant, or empty. */
+  /** The label of the client's grant, or empty. */
   label: shortText,
-  /** The time that the owner's thread has spent on it. */
+  /** The time that the owner's thread has spent on the client. */
   threadUs: count,
-  /** The time since it last read or changed anything. */
+  /** The time since the client last read or changed anything. */
   idleMs: count,
   /** `namespace` is the current name. */
   parts: list(struct({ namespace: shortText, ...traffic, threadUs: count }), ITEMIZED_NAMESPACES_MAX),
@@ -39,7 +39,7 @@ const carried = struct({
   tenant: namespaceName,
   /** The session that the client has named in hello. It is charged only if it has the same tenant and grant. */
   session: sessionId,
-  /** null: the tenant's own credentials. */
+  /** The serial number of the session's grant, or null for the tenant's own credentials. */
   grantSerial: nullable(shortText),
   ...traffic,
 });
@@ -54,7 +54,7 @@ export const CLIENT_OPS = {
   waitCauses: operation(76, { namespaces: list(namespace, ITEMIZED_NAMESPACES_MAX) }, { locks: blockers, recalls: blockers }),
   /** Makes all chunk servers report their traffic now. `nodes` are the other live nodes. A node that asks reaches only the asked node's servers. */
   trafficGather: operation(73, {}, { nodes: list(address, MEMBERS_MAX) }),
-  /** From another node to the owner of the sessions. */
+  /** Another node reports the traffic of sessions to their owner. */
   trafficReport: operation(74, { sessions: list(carried, REPORTED_SESSIONS_MAX) }, {}),
   /**
    * The tenant's mounts and staging daemons. `after` is 0 or the previous page's `next`, which is 0 on the last page. `all` selects every

@@ -117,7 +117,7 @@ export type Bump = TypeOf<typeof bump>;
 const inodes = list(inode, LEASE_INOS_MAX);
 
 const delta = struct({
-  /** Per session, rising; a delta that was applied is not applied again. */
+  /** The delta's id rises within a session. A delta that was applied is not applied again. */
   id: count,
   /** The client has the response for every id below this one, so the node may forget them. */
   resolvedBelow: count,
@@ -135,9 +135,11 @@ const delta = struct({
   wantsExclusive: flag,
   /** The delta is a batch, built under exclusive leases. It never waits for other sessions' batches. */
   isBuffered: flag,
-  /** With the feature "ranges": it only flushes writes within the session's ranges, so other holders of ranges need no recall. */
+  /** With the feature "ranges": the delta only flushes writes within the session's ranges, so other holders of ranges need no recall. */
   isWithinRanges: optional(flag),
-  /** With the feature "relocations": it moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set. */
+  /**
+   * With the feature "relocations": the delta moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set.
+   */
   isRelocation: optional(flag),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
@@ -165,7 +167,7 @@ const applied = struct({
   seq: count,
   /** The new counters, in the order of `bumps`. */
   counters: list(counters, COMMIT_ITEMS_MAX),
-  /** Those of `leases` that were granted. */
+  /** The inodes in `leases` whose leases were granted. */
   leased: inodes,
   /** Inodes with an exclusive lease. The node sends `recall` with keepsLeases before another session reads or changes them. */
   exclusive: inodes,

@@ -9,7 +9,7 @@ export function inode(value: unknown, what: string): number {
 
 export const chunkId = bytes(CHUNK_ID_BYTES);
 export const sessionId = bytes(SESSION_ID_BYTES);
-/** HOST:PORT. Only the length is checked here. */
+/** An address is HOST:PORT. Only the length is checked here. */
 export const address = text(ADDRESS_MAX_LENGTH);
 /** Release versions, feature flags, names and descriptions. */
 export const TEXT_MAX_LENGTH = 256;
@@ -35,7 +35,7 @@ export const someInodes = { ns: namespace, inos: list(inode, LEASE_INOS_MAX) };
 
 const NONE = -1;
 
-/** null: no limit, or not known. */
+/** A count, or null for no limit or an unknown value. */
 export const countOrNone: Codec<number | null> = {
   encode: (value, what) => (value === null ? NONE : count(value, what)),
   decode: (input, what) => (input === NONE ? null : count(input, what)),

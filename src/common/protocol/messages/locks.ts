@@ -22,8 +22,8 @@ import { inode, namespace, sessionId, someInodes } from "./common.ts";
 export const LOCK_ACTIONS = ["test", "try", "wait", "unlock", "cancel"] as const;
 export type LockAction = (typeof LOCK_ACTIONS)[number];
 /**
- * done: success, or no conflict. delegated: the client grants this file's locks locally until a recall. undeclared: the session must first
- * declare its locks. full: a lock limit is reached.
+ * The results of a lock request. done: success, or no conflict. delegated: the client grants this file's locks locally until a recall.
+ * undeclared: the session must first declare its locks. full: a lock limit is reached.
  */
 export const LOCK_OUTCOMES = ["done", "delegated", "busy", "waiting", "deadlock", "undeclared", "full"] as const;
 export type LockOutcome = (typeof LOCK_OUTCOMES)[number];
@@ -59,9 +59,9 @@ const locks: Field<readonly RangeLock[]> = list(lock, LOCKS_PER_FILE_MAX);
 
 const file = { ns: namespace, ino: inode };
 const tables = {
-  /** flock(2): of the whole file. */
+  /** The locks of flock(2), which cover the whole file. */
   flocks: locks,
-  /** fcntl(2). */
+  /** The byte-range locks of fcntl(2). */
   ranges: locks,
 };
 const declared = struct({ ...file, isDelegated: flag, ...tables });

@@ -5,10 +5,10 @@ import { EXPIRED_AT_ONCE_MAX, HOLDS_MAX, KEEP_REASONS, SNAPSHOT_NAME_PATTERN, SN
 import { countOrNone, namespace, namespaceName } from "./common.ts";
 
 const renamed = struct({
-  /** Incremented by each change. */
+  /** The table's version is incremented by each change. */
   version: count,
   names: list(struct({ ns: namespaceName, name: namespaceName }), RENAMED_MAX),
-  /** Under the tenant's keys (client/crypto/renamed-namespaces.ts), so the node cannot forge the names. */
+  /** A MAC under the tenant's keys (client/crypto/renamed-namespaces.ts), so the node cannot forge the names. */
   mac: bytes(NAMES_MAC_BYTES),
 });
 /**
@@ -45,7 +45,7 @@ export const NAMESPACE_OPS = {
 
 const snapshotName = matching(SNAPSHOT_NAME_PATTERN);
 const snapshot = struct({
-  /** Chosen by the node. It rises with the clock, so a namespace that was re-created or restored does not reuse it. */
+  /** The snapshot's id is chosen by the node. It rises with the clock, so a namespace that was re-created or restored does not reuse it. */
   id: count,
   name: snapshotName,
   /** The snapshot has the namespace's deltas up to this sequence number. */
@@ -63,8 +63,8 @@ export const SNAPSHOT_OPS = {
   /** Flushes the write-behind of all mounts first. "exists" if the name is taken, unless by a request with the same random `token`. */
   snapshotCreate: operation(130, { ns: namespace, name: snapshotName, token: count }, { snapshot }),
   /**
-   * Oldest first. `holds` only with the flag "snapshot-holds". `sizes` only with "live-bytes" too: the bytes of each, if known.
-   * With "list-filters", `only` omits the snapshots of other names.
+   * Lists a namespace's snapshots, oldest first. `holds` only with the flag "snapshot-holds". `sizes` only with "live-bytes" too: the bytes
+   * of each, if known. With "list-filters", `only` omits the snapshots of other names.
    */
   snapshotList: operation(
     131,

@@ -9,7 +9,7 @@ import { wrappedKeys } from "./keys.ts";
 export const LOOKUP_IDS_MAX = 256;
 /** Uploads in one report: about 350 KiB. */
 export const REPORTED_UPLOADS_MAX = 4_096;
-/** One for the tenant, one for each namespace, and one for the label. */
+/** A grant has one URI for the tenant, one for each namespace, and one for the label. */
 const URIS_MAX = GRANTED_NAMESPACES_MAX + 2;
 
 /** A serial number, a namespace's id, or a URI of a grant. */
@@ -17,9 +17,9 @@ const word = text(512);
 
 const lookup = struct({
   tenant: namespaceName,
-  /** Each with its original name and its id in hexadecimal. Empty: all namespaces of the tenant. */
+  /** The namespaces to search, each with its original name and its id in hexadecimal. Empty: all namespaces of the tenant. */
   namespaces: list(struct({ ns: namespaceName, id: word }), GRANTED_NAMESPACES_MAX),
-  /** Only present references count. Otherwise former ones count too, until garbage collection forgets them. */
+  /** Whether only present references count. Otherwise former ones count too, until garbage collection forgets them. */
   isCurrent: flag,
   ids: list(chunkId, LOOKUP_IDS_MAX),
 });
@@ -28,7 +28,7 @@ export type ChunkLookup = TypeOf<typeof lookup>;
 const lookupResult = struct({
   /** For each id, whether one of the namespaces refers to it. */
   found: list(flag, LOOKUP_IDS_MAX),
-  /** False: the node lacks one of the namespaces, so a chunk that it has not found may be referenced. */
+  /** Whether the node has all the namespaces. If not, a chunk that it has not found may be referenced. */
   isComplete: flag,
 });
 export type LookupResult = TypeOf<typeof lookupResult>;
@@ -39,7 +39,7 @@ export type ReportedUpload = TypeOf<typeof upload>;
 
 const renewal = struct({
   tenant: namespaceName,
-  /** `uris`: its scope, as in its certificate. null: the tenant's own credentials. */
+  /** The grant, or null for the tenant's own credentials. `uris` is its scope, as in its certificate. */
   grant: nullable(struct({ serial: word, expiresAtMs: count, uris: list(word, URIS_MAX) })),
   /** The node that asks. */
   holder: address,
@@ -67,8 +67,11 @@ export const PEER_OPS = {
     { seq: count, totalBytes: count },
   ),
   chunkLookup: operation(170, lookup, lookupResult),
-  /** To the owner: see node/space/allowances.ts. `bytes` may be admitted beyond those kept. `id` is 0 if both are 0. */
+  /** Asks the owner for an allowance: see node/space/allowances.ts. `bytes` may be admitted beyond those kept. `id` is 0 if both are 0. */
   allowanceRenew: operation(171, renewal, { id: count, bytes: count, validMs: count }),
-  /** From the owner. The node responds when it has returned its allowance. An empty `serial` stands for the tenant's own credentials. */
+  /**
+   * The owner recalls an allowance. The node responds when it has returned its allowance. An empty `serial` stands for the tenant's own
+   * credentials.
+   */
   allowanceRecall: operation(172, { tenant: namespaceName, serial: word }, {}),
 };

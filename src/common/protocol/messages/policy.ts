@@ -29,7 +29,7 @@ import { namespace } from "./common.ts";
 const mode = oneOf(CACHE_MODES);
 const modeList = list(mode, CACHE_MODES.length);
 
-/** Each at most once, in the order of CACHE_MODES. */
+/** Each mode appears at most once, in the order of CACHE_MODES. */
 function modes(value: unknown, what: string): readonly CacheMode[] {
   const given = modeList.decode(value, what);
   if (given.join() === CACHE_MODES.filter((known) => given.includes(known)).join()) return given;
@@ -53,7 +53,7 @@ const policy = mapped(
     staging_enabled: flag,
     mode,
     trash_days: optional(within("trash_days")),
-    /** Only with the flag "cache-encryption". */
+    /** This field is sent only with the flag "cache-encryption". */
     encryption_required: optional(flag),
   }),
   (sent): EffectivePolicy => ({ ...sent, trash_days: sent.trash_days ?? 0 }),

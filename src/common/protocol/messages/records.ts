@@ -135,7 +135,7 @@ export interface ListEntry {
   /** The 16-byte name hash: the position in the directory's order. */
   hash: Uint8Array;
   dentry: StoredRecord;
-  /** null where `inodes` was not asked for. */
+  /** The entry's inode, or null where `inodes` was not asked for. */
   inode: InodeBundle | null;
 }
 
@@ -186,6 +186,9 @@ export const RECORD_OPS = {
   /** The session has these files open: a deletion by another session keeps their records until fileRelease, or the end of this session. */
   fileHold: operation(120, someInodes, {}),
   fileRelease: operation(121, someInodes, {}),
-  /** After each new connection: fileHold for all open files. From then on the session sends fileHold before it acknowledges the recall of an open file. */
+  /**
+   * After each new connection, this request acts as fileHold for all open files. From then on the session sends fileHold before it
+   * acknowledges the recall of an open file.
+   */
   fileDeclare: operation(122, { files: list(struct({ ns: namespace, inos: list(inode, OPEN_FILES_DECLARED_MAX) }), NAMESPACES_MAX) }, {}),
 };

@@ -35,7 +35,7 @@ export type Terms = Readonly<TypeOf<typeof terms>>;
 
 const namespaceState = struct({
   name: namespace,
-  /** Random, to distinguish namespaces of the same name. */
+  /** The id is random, to distinguish namespaces of the same name. */
   id: bytes(NAMESPACE_ID_BYTES),
   /** The newest delta. */
   seq: count,
@@ -48,15 +48,15 @@ const namespaceState = struct({
 export type NamespaceState = TypeOf<typeof namespaceState>;
 
 const storeState = struct({
-  /** Of the data directory; another one after `kiseki serve --restored`. */
+  /** The data directory's instance id, which `kiseki serve --restored` changes. */
   instance: bytes(INSTANCE_ID_BYTES),
   /** Number of the current start, incremented by each. */
   start: count,
   /** Random id of the present start. */
   startId: bytes(INSTANCE_ID_BYTES),
-  /** False if the start that hello named is unknown here, as after the restore of an older backup. True if hello named none. */
+  /** Whether the node knows the start that hello named. It may not after the restore of an older backup. True if hello named none. */
   knowsLastStart: flag,
-  /** Those that hello asked about. */
+  /** The namespaces that hello asked about. */
   namespaces: list(namespaceState, NAMESPACES_MAX),
 });
 /** The identity and the position of a node's data. */
@@ -66,11 +66,11 @@ export const clientInfo = struct({
   session: sessionId,
   tenant: shortText,
   kind: clientKind,
-  /** As reported by the client, or empty. */
+  /** The host's name as reported by the client, or empty. */
   host: hostName,
-  /** The namespaces that it exposes. Empty means all, or not reported. */
+  /** The namespaces that the client exposes. Empty means all, or not reported. */
   namespaces,
-  /** HOST:PORT of its newest connection; empty if it has not connected since the node started. */
+  /** The HOST:PORT of the client's newest connection; empty if it has not connected since the node started. */
   address: shortText,
   version: shortText,
   /** Time since this run of the node first saw the session, and since its last request. */
@@ -87,17 +87,20 @@ export type ClientInfo = TypeOf<typeof clientInfo>;
 
 const tenantStatus = struct({
   tenant: shortText,
-  /** null: not counted yet since the node's start. */
+  /** The tenant's used bytes, or null if they have not been counted since the node's start. */
   bytes: countOrNone,
   inodes: countOrNone,
-  /** null: none. */
+  /** The tenant's byte limit, or null if it has none. */
   limitBytes: countOrNone,
   namespaces: count,
-  /** Mounts and staging daemons, not commands. */
+  /** The number of mounts and staging daemons, not commands. */
   clients: count,
-  /** Only with the flag "lease-counts". */
+  /** The number of leases, sent only with the flag "lease-counts". */
   leases: optional(count),
-  /** Only with the flag "recovery-progress", and while the node waits for sessions. `leftMs` holds if no further one returns. */
+  /**
+   * The recovery's progress, sent only with the flag "recovery-progress", and while the node waits for sessions. `leftMs` holds if no
+   * further one returns.
+   */
   recovery: optional(struct({ returned: count, expected: count, leftMs: count })),
 });
 
@@ -114,7 +117,7 @@ export const SESSION_OPS = {
         role: oneOf(CLIENT_ROLES),
         /** The startId of the client's last hello response, or empty. */
         lastStart: bytes(0, INSTANCE_ID_BYTES),
-        /** Those whose state the client wants to compare with its own. The response omits any that no longer exist. */
+        /** The namespaces whose state the client wants to compare with its own. The response omits any that no longer exist. */
         namespaces,
         offer: optional(inline(struct({ oldestProtocol: count, features }))),
       },
@@ -156,7 +159,10 @@ export const SESSION_OPS = {
       totalBytes: count,
       freeBytes: count,
       tenants: list(tenantStatus, TENANTS_MAX),
-      /** Only with `all` and the flag "rewrite-advice", and only if kiseki serve --rewrite-metadata would pay. */
+      /**
+       * The space that a rewrite would free. It is sent only with `all` and the flag "rewrite-advice", and only if kiseki serve
+       * --rewrite-metadata would pay.
+       */
       rewriteGainBytes: optional(count),
     },
   ),

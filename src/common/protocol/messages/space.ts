@@ -29,10 +29,10 @@ const credit = {
 };
 
 const gcReport = struct({
-  /** Examined. */
+  /** The number of chunks examined. */
   chunks: count,
   bytes: count,
-  /** Deleted, or to be deleted. */
+  /** The number of chunks that were deleted, or are to be deleted. */
   freedChunks: count,
   freedBytes: count,
   /** Unreferenced, but held by a session, or recently uploaded or referenced. */

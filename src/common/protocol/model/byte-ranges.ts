@@ -26,7 +26,7 @@ export function hull(a: ByteRange, b: ByteRange): ByteRange {
 }
 
 export class RangeSet {
-  /** Sorted, with a gap between any two. */
+  /** The ranges are sorted, with a gap between any two. */
   readonly #ranges: ByteRange[] = [];
 
   get ranges(): readonly ByteRange[] {
@@ -84,7 +84,7 @@ export class RangeSet {
     return this.#ranges.slice(first, next);
   }
 
-  /** Of the first range that ends after `position`. */
+  /** The index of the first range that ends after `position`. */
   #indexAfter(position: number): number {
     let [low, high] = [0, this.#ranges.length];
     while (low < high) {
@@ -100,7 +100,7 @@ export class RangeSet {
 export class HeldRanges {
   /** No other mount buffers a write there, so the holder may cache the bytes. */
   readonly readable = new RangeSet();
-  /** A part of those. No other mount caches them either, so the holder may buffer writes. */
+  /** The held ranges that are writable. No other mount caches them either, so the holder may buffer writes. */
   readonly writable = new RangeSet();
 
   get size(): number {

@@ -17,7 +17,7 @@ const MAGIC = Buffer.from("kskns");
 const VARIANT_AT = DIGEST_BYTES + MAGIC.length;
 const CHECK_AT = VARIANT_AT + 1;
 
-/** `hash`: the content's keyed hash, or any id of that content. */
+/** `hash` is the content's keyed hash, or any id of that content. */
 export function markedChunkId(hash: Uint8Array, namespace: string, variant = 0): Uint8Array {
   const id = new Uint8Array(CHUNK_ID_BYTES);
   id.set(hash.subarray(0, DIGEST_BYTES));

@@ -19,7 +19,7 @@ export interface ClientSource {
 }
 
 export interface ClientSample {
-  /** By hexadecimal session id. */
+  /** Each client's load, by hexadecimal session id. */
   readonly clients: ReadonlyMap<string, ClientLoad>;
   /** Says why the sample is incomplete. */
   readonly gaps: readonly string[];
@@ -31,13 +31,13 @@ export interface Rates {
   readonly requestsPerSecond: number;
   readonly receivedBytesPerSecond: number;
   readonly sentBytesPerSecond: number;
-  /** 1 is the owner's whole thread. */
+  /** The client's CPU usage, where 1 is the owner's whole thread. */
   readonly cpuSecondsPerSecond: number;
 }
 
 export interface RatedClient {
   readonly client: ClientLoad;
-  /** null: the earlier sample lacks the client, although it existed. */
+  /** The client's rates, or null if the earlier sample lacks the client, although it existed. */
   readonly rates: Rates | null;
   readonly byNamespace: ReadonlyMap<string, Rates>;
 }
@@ -81,7 +81,7 @@ function ratesOf(now: Totals, before: Totals | undefined, ms: number): Rates {
   };
 }
 
-/** `elapsedMs`: the time since the earlier sample, which has `earlier`. */
+/** Computes a client's rates. `elapsedMs` is the time since the earlier sample, which has `earlier`. */
 function rateClient(client: ClientLoad, earlier: ClientLoad | undefined, elapsedMs: number): RatedClient {
   const { sinceMs } = client.info;
   // After a restart or failover, the session's age and totals start again.

@@ -17,7 +17,7 @@ import { SESSION_ID_BYTES } from "../limits.ts";
 
 export const KEY_KIND_INODE = 0x01;
 export const KEY_KIND_DENTRY = 0x02;
-/** Kind, inode number, sub key. */
+/** An inode's key consists of the kind, the inode number and the sub key. */
 const INODE_KEY_BYTES = 10;
 const REGION_KEY_BYTES = INODE_KEY_BYTES + 8;
 export const KEY_KIND_ORPHAN = 0x03;
@@ -169,7 +169,7 @@ export function inodeOfKey(key: Uint8Array): number {
 
 /** The smallest key above every key that starts with `prefix`, or null when there is none (all bytes 0xff). */
 export function prefixEnd(prefix: Uint8Array): Uint8Array | null {
-  // By constructor: slice() of a Buffer would be a view, and the prefix would change with it.
+  // The constructor copies: slice() of a Buffer would be a view, and the prefix would change with it.
   const end = new Uint8Array(prefix);
   for (let i = end.length - 1; i >= 0; i--) {
     const byte = end[i] as number;

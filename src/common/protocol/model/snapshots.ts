@@ -1,7 +1,7 @@
 /** Snapshots on the wire. A snapshot is addressed as the read-only namespace NAMESPACE@ID, so the ordinary read requests serve it. */
 import { NAMESPACE_NAME_PATTERN } from "../limits.ts";
 
-/** Fit for a directory name and a mount option, and admits ISO 8601 times. */
+/** A snapshot's name is fit for a directory name and a mount option, and admits ISO 8601 times. */
 export const SNAPSHOT_NAME_PATTERN = /^[A-Za-z0-9][A-Za-z0-9._:+-]{0,127}$/;
 /** Snapshots of one namespace. They must fit one response. */
 export const SNAPSHOTS_MAX = 1_024;
@@ -12,7 +12,7 @@ export const KEEP_REASONS = ["held", "mounted", "granted"] as const;
 export type KeepReason = (typeof KEEP_REASONS)[number];
 /** Snapshots of one snapshotExpire request. Each deletion waits for the disk. */
 export const EXPIRED_AT_ONCE_MAX = 64;
-/** At most 15 digits, so that it is a safe integer. */
+/** A snapshot's id has at most 15 digits, so that it is a safe integer. */
 const ID_PATTERN = /^[1-9][0-9]{0,14}$/;
 
 export interface SnapshotAddress {
@@ -33,7 +33,7 @@ export function snapshotAddress(ns: string, id: number): string {
   return `${ns}@${id}`;
 }
 
-/** null for anything but NAMESPACE@ID. */
+/** Parses NAMESPACE@ID, and returns null for anything else. */
 export function parseSnapshotAddress(text: string): SnapshotAddress | null {
   const at = text.indexOf("@");
   if (at < 0) return null;

@@ -20,7 +20,7 @@ const ADVISED = {
 
 /** A client's endpoint inserts no peer and starts no operation, however many chunk servers reach it. */
 const CLIENT_UNIVERSE = 16;
-/** libfabric's default. */
+/** libfabric's default for FI_UNIVERSE_SIZE. */
 const DEFAULT_UNIVERSE = 1_024;
 /** ofi_rxm sizes one completion queue by the expected peers: 128 sends and 128 receives each, or a shared receive queue of 4096. */
 const ENTRIES_PER_PEER = 256;
@@ -32,7 +32,10 @@ export function libfabricEnvironment(role: FabricRole, queueMax: () => number | 
   return universe === null ? ADVISED : { ...ADVISED, FI_UNIVERSE_SIZE: String(universe) };
 }
 
-/** null: libfabric's default. It is lowered only for a device that can't hold the queue (software RoCE), where fi_enable would return EINVAL. */
+/**
+ * The number of peers that a node's queue is sized for, or null for libfabric's default. It is lowered only for a device that can't hold
+ * the queue (software RoCE), where fi_enable would return EINVAL.
+ */
 function nodeUniverse(queueMax: number | null): number | null {
   if (queueMax === null) return null;
   const peers = Math.max(1, Math.floor((queueMax - SHARED_ENTRIES) / ENTRIES_PER_PEER));

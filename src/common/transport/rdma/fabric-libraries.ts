@@ -105,7 +105,7 @@ export class FabricLibraries {
     }));
   }
 
-  /** At least one. @throws Error */
+  /** The usable RDMA ports, of which there is at least one. @throws Error */
   #ports(source: string | null) {
     const { pkey } = this.#options;
     const [first, ...rest] = rdmaPorts(source, pkey);

@@ -13,14 +13,14 @@ export function alignedBytes(bytes: number): number {
 }
 
 export class FreeRanges {
-  /** In ascending order, and never adjacent. */
+  /** The free ranges are in ascending order, and never adjacent. */
   readonly #ranges: MemoryRange[];
 
   constructor(bytes: number) {
     this.#ranges = [{ at: 0, bytes }];
   }
 
-  /** null: no free range is that long. */
+  /** Allocates a range, or returns null if no free range is long enough. */
   take(wantedBytes: number): MemoryRange | null {
     const bytes = alignedBytes(wantedBytes);
     const index = this.#ranges.findIndex((range) => range.bytes >= bytes);

@@ -3,11 +3,11 @@ import type { NodeLink } from "./node-link.ts";
 
 /** The node counts as dead after this many lease periods without progress on requests in flight, whatever TCP reports. */
 const SILENCE_LEASES = 3;
-/** Shorter in a cluster, where a failover may already have happened. */
+/** The tolerated silence is shorter in a cluster, where a failover may already have happened. */
 const SILENCE_LEASES_IN_CLUSTER = 1;
-/** Shorter still if `isAlive` can tell a busy node from a dead one. */
+/** The tolerated silence is shorter still if `isAlive` can tell a busy node from a dead one. */
 const SILENCE_LEASES_CHECKED = 0.4;
-/** At least so many beats fit in a lease period, and in the silence. */
+/** At least this many heartbeats fit in a lease period, and in the silence. */
 const BEATS = 3;
 
 export interface HeartbeatOptions {

@@ -5,17 +5,17 @@
 import type { OpName } from "#common/protocol/messages.ts";
 
 export const LONG_REQUESTS: ReadonlySet<OpName> = new Set<OpName>([
-  // They copy, search or delete whole databases.
+  // These requests copy, search or delete whole databases.
   "replicaCopy",
   "namespaceDelete",
   "namespaceRetire",
   "namespaceRevive",
-  // They flush every mount, or commit once for each snapshot.
+  // These requests flush every mount, or commit once for each snapshot.
   "snapshotCreate",
   "snapshotExpire",
-  // It deletes the metadata backup.
+  // This request deletes the metadata backup.
   "keyShred",
-  // They list the chunk store; the last three if an earlier release has recorded no sizes.
+  // These requests list the chunk store; the last three if an earlier release has recorded no sizes.
   "gc",
   "migrate",
   "tenantLimit",

@@ -12,7 +12,7 @@ const FROZEN_AFTER_MS = 2_000;
 export interface Pending {
   readonly id: number;
   readonly op: OpName;
-  /** Kept to validate the response. */
+  /** The request is kept to validate the response. */
   readonly request: RequestOf<OpName>;
   readonly parts: Uint8Array[];
   /** The client's own ping or bye: it does not outlive the link. */
@@ -21,7 +21,7 @@ export interface Pending {
   readonly bodyInto: Uint8Array | BodySink | undefined;
   readonly timeoutMs: number;
   deadlineMs: number;
-  /** It has the client's own timeout, and fails early when the client gives up. */
+  /** Whether the request has the client's own timeout, and fails early when the client gives up. */
   readonly usesMountTimeout?: boolean;
   /** A commit that must learn its outcome once it was sent. It does not fail; `stalled` says why it would have. */
   readonly awaitsOutcome?: boolean;
@@ -39,7 +39,7 @@ export class PendingRequests {
   readonly #onExpired: (pending: Pending) => void;
   readonly #hasGivenUp: () => boolean;
   readonly #sent = new Map<number, Pending>();
-  /** In FIFO order. */
+  /** The requests that wait to be sent, in FIFO order. */
   #waiting = new Set<Pending>();
   #lastId = 0;
   #sweepTimer: ReturnType<typeof setTimeout> | null = null;

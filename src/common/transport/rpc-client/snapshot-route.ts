@@ -49,7 +49,7 @@ export class SnapshotRoute {
     this.#createClient = createClient;
   }
 
-  /** null: the owner must serve the request. A promise resolves to null likewise, and never rejects. */
+  /** Sends a request to a replica, or returns null if the owner must serve it. A promise resolves to null likewise, and never rejects. */
   call<O extends ClientRequestOp>(op: O, request: RequestOf<O>, options: CallOptions): Promise<CallResult<O> | null> | null {
     const replica = this.#choose();
     const startMs = performance.now();
@@ -115,7 +115,7 @@ export class SnapshotRoute {
   #disconnect(): void {
     const replica = this.#replica;
     this.#replica = null;
-    // Its requests in flight fail, and fall back at once.
+    // The replica's requests in flight fail, and fall back at once.
     replica?.client.abandon();
   }
 

@@ -20,7 +20,7 @@ import {
 const DEFERRED_MS = 1_000;
 
 export class NamespaceQueues {
-  /** For work of no known namespace, such as heartbeats. It gets a share while it waits, but no namespace is held back for it. */
+  /** The queue for work of no known namespace, such as heartbeats. It gets a share while it waits, but no namespace is held back for it. */
   readonly common = new NamespaceQueue(this);
   /** Opens the databases, so that a job which visits every namespace gets one share and not thousands. */
   readonly opening = new NamespaceQueue(this);
@@ -60,7 +60,7 @@ export class NamespaceQueues {
     this.#named.delete(namespace);
   }
 
-  /** For NamespaceQueue. */
+  /** Whether `queue` may run now: its tenant may, and it has time left or is alone. */
   mayRun(queue: NamespaceQueue): boolean {
     return this.#tenant.mayRun && (queue.usedMs < this.#clockMs || this.#isAlone(queue, performance.now()));
   }
@@ -70,7 +70,7 @@ export class NamespaceQueues {
     return nowMs - (this.#last === queue ? this.#otherMs : this.#lastMs) > ALONE_AFTER_MS;
   }
 
-  /** For NamespaceQueue. */
+  /** Runs `work`, and charges its time to `queue`. */
   run<T>(queue: NamespaceQueue, work: () => T, payer: Payer | null): T {
     // Nested work is already being timed.
     if (this.#isRunning) return work();
@@ -113,12 +113,12 @@ export class NamespaceQueues {
     return queue.usedMs - this.#clockMs >= HOLD_MS;
   }
 
-  /** For NamespaceQueue. */
+  /** Adds `ms` to the time that `queue` has used, within the limits on savings and debt. */
   charge(queue: NamespaceQueue, ms: number): void {
     queue.usedMs = Math.min(Math.max(queue.usedMs, this.#clockMs - SAVED_MAX_MS) + ms, this.#clockMs + DEBT_MAX_MS);
   }
 
-  /** For NamespaceQueue: schedules its next time slice. */
+  /** Schedules the next time slice of `queue`. */
   throttle(queue: NamespaceQueue): void {
     this.#waiting.add(queue);
     this.#tenant.wait(this.#runSlice);
@@ -159,9 +159,9 @@ export class NamespaceQueues {
 }
 
 export class NamespaceQueue implements WorkQueue {
-  /** For NamespaceQueues: its position on their clock. */
+  /** The queue's position on the clock of NamespaceQueues. */
   usedMs = 0;
-  /** null: the queue belongs to no namespace. */
+  /** The queue's namespace, or null if it belongs to none. */
   readonly namespace: string | null;
   readonly load = new Load();
   /** The payer of the work that runs apart from its request. */
@@ -210,7 +210,7 @@ export class NamespaceQueue implements WorkQueue {
     this.#queues.throttle(this);
   }
 
-  /** For NamespaceQueues. Returns whether work is left. */
+  /** Runs one time slice for NamespaceQueues. Returns whether work is left. */
   runSlice(): boolean {
     runWaiting(this, this.#waiting);
     return this.#waiting.size > 0;

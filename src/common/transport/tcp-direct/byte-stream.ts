@@ -25,7 +25,7 @@ export class ByteStream {
   readonly #epoll: Epoll;
   readonly #sends: Span<Source>[] = [];
   readonly #receives: Span<Pointer>[] = [];
-  /** False after EAGAIN, until epoll reports the socket. */
+  /** Whether the socket may accept bytes. It is false after EAGAIN, until epoll reports the socket. */
   #maySend = true;
   #mayReceive = true;
 

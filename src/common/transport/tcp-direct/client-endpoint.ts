@@ -10,22 +10,22 @@ import { Epoll, socketError, startConnect } from "#ffi/libc/sockets.ts";
 import { ByteStream } from "./byte-stream.ts";
 import { ACKNOWLEDGEMENT_BYTES, COMMAND_BYTES, CommandKind, causeOf, decodeCommand, decodeListener, TOKEN_BYTES } from "./wire.ts";
 
-/** Allows for one lost SYN. */
+/** The connect timeout allows for one lost SYN. */
 const CONNECT_MS = 2_500;
-/** Far more responses than a node can have requested. A node that reads none must not grow the queue without limit. */
+/** The limit is far more responses than a node can have requested. A node that reads none must not grow the queue without limit. */
 const UNSENT_MAX = 1_024;
 const ACKNOWLEDGEMENT = new Uint8Array(ACKNOWLEDGEMENT_BYTES);
 
 interface Loan {
   readonly bytes: Uint8Array;
-  /** Its sends that are not complete. */
+  /** The number of incomplete sends from this loan. */
   sending: number;
 }
 
 /** The state that an endpoint shares with its links. */
 class Sockets {
   readonly epoll = new Epoll();
-  /** By descriptor. */
+  /** The links, by descriptor. */
   readonly links = new Map<number, TcpLink>();
   /** Links that have work which epoll will not report again. */
   readonly ready = new Set<TcpLink>();
@@ -91,9 +91,9 @@ class TcpLink implements TargetLink {
   readonly #sockets: Sockets;
   readonly #source: string | null;
   readonly #nodeIp: string | null;
-  /** By offset in the registered memory. */
+  /** The loans, by offset in the registered memory. */
   readonly #loans = new Map<number, Loan>();
-  /** null before accept(), and after revoke(). */
+  /** The link's socket. It is null before accept(), and after revoke(). */
   #socket: { readonly stream: ByteStream; readonly command: MappedMemory } | null = null;
   /** The socket's first event ends its connect(2). */
   #hasEvent = false;
@@ -170,7 +170,7 @@ class TcpLink implements TargetLink {
     }
   }
 
-  /** Epoll has reported its socket. */
+  /** Called when epoll has reported the link's socket. */
   wake(): void {
     this.#hasEvent = true;
     this.#socket?.stream.wake();

@@ -4,14 +4,14 @@ import type { Epoll } from "#ffi/libc/sockets.ts";
 import { ByteStream } from "./byte-stream.ts";
 import { TOKEN_BYTES } from "./wire.ts";
 
-/** Beyond this number, the oldest is closed. A client sends its token as soon as it has connected. */
+/** Beyond this number of connections, the oldest is closed. A client sends its token as soon as it has connected. */
 const CONNECTIONS_MAX = 32;
 const TOKEN_MS = 3_000;
 
 interface Greeting {
   readonly stream: ByteStream;
   readonly acceptedMs: number;
-  /** The offset of its token in the memory for tokens. */
+  /** The offset of the connection's token in the memory for tokens. */
   readonly at: number;
   hasToken: boolean;
 }
@@ -20,7 +20,7 @@ export class Greetings {
   readonly #onToken: (token: string, stream: ByteStream) => boolean;
   readonly #tokens = new MappedMemory(CONNECTIONS_MAX * TOKEN_BYTES);
   readonly #free = Array.from({ length: CONNECTIONS_MAX }, (_, i) => i * TOKEN_BYTES);
-  /** By descriptor, oldest first. */
+  /** The pending greetings, by descriptor, oldest first. */
   readonly #greetings = new Map<number, Greeting>();
 
   /** `onToken` gets the token in hexadecimal, and returns whether it takes the connection over. */

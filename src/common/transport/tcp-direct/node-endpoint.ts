@@ -41,10 +41,10 @@ interface Transfer {
 
 interface Peer {
   readonly token: string;
-  /** null: it has not connected yet, or has failed. */
+  /** The peer's stream, or null if it has not connected yet or has failed. */
   stream: ByteStream | null;
   failure: Error | null;
-  /** Oldest first. */
+  /** The peer's transfers, oldest first. */
   readonly transfers: Transfer[];
   /** When the oldest transfer got its turn. */
   turnMs: number;

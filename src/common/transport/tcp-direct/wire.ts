@@ -42,7 +42,7 @@ export function decodeCommand(bytes: Buffer): Command {
 }
 
 export interface Listener {
-  /** Empty: every address of the node. */
+  /** The listener's IP address, or empty for every address of the node. */
   readonly ip: string;
   readonly port: number;
 }

@@ -6,7 +6,7 @@ import { X509Certificate } from "node:crypto";
 
 const REPLACED_AT = /^OU=replaced (\d{1,15})$/m;
 const COMMON_NAME = /^CN=.*$/m;
-/** Part of each explanation. */
+/** This text is part of each explanation. */
 export const CA_REPLACED = "the cluster's CA was replaced";
 
 export function caName(cluster: string, replacedAtMs: number): string {

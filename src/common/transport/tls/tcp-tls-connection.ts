@@ -5,7 +5,7 @@ import type { Connection, Peer, Receiver } from "../transport.ts";
 
 /** Above this many queued bytes send() asks its caller to wait: two whole chunks in each direction keep a stream busy. */
 const QUEUE_HIGH_BYTES = 8 * 1024 * 1024;
-/** Below this many, the caller may resume. */
+/** Below this many queued bytes, the caller of send() may resume. */
 const QUEUE_LOW_BYTES = 2 * 1024 * 1024;
 /** Parts are coalesced into writes of up to this size. Copying that much costs less than a second system call and wake-up of the peer. */
 const JOIN_BYTES = 128 * 1024;
@@ -22,7 +22,7 @@ const WRITE_STALL_MS = 30_000;
 /** close() gives the queue and the peer this long before the socket is cut. */
 const CLOSE_FLUSH_MS = 2_000;
 
-/** Shared by all connections of the thread: the socket has copied its bytes when write() returns. */
+/** This buffer is shared by all connections of the thread: the socket has copied its bytes when write() returns. */
 const join = new Uint8Array(JOIN_BYTES);
 
 /** The rest of this iteration's write budget. */
@@ -65,7 +65,7 @@ export class TlsConnection implements Connection {
   #stallTimer: ReturnType<typeof setTimeout> | null = null;
   #closeTimer: ReturnType<typeof setTimeout> | null = null;
 
-  /** `isServed`: a server's connection, which shares the write budget. */
+  /** `isServed` marks a server's connection, which shares the write budget. */
   constructor(socket: Socket<unknown>, peer: Peer, isServed = false) {
     this.#isServed = isServed;
     this.#socket = socket;
@@ -137,19 +137,19 @@ export class TlsConnection implements Connection {
     this.#socket.terminate();
   }
 
-  /** For the socket's data handler. */
+  /** Handles the socket's data event. */
   received(bytes: Uint8Array): void {
     if (!this.#closed && this.#closing === null) this.#receiver?.onData(bytes);
     freeMemory(bytes);
   }
 
-  /** For the socket's drain handler. */
+  /** Handles the socket's drain event. */
   drained(): void {
     this.#full = false;
     this.#flush();
   }
 
-  /** For the socket's close handler. */
+  /** Handles the socket's close event. */
   ended(reason: string): void {
     if (this.#closed) return;
     this.#closed = true;

@@ -4,7 +4,7 @@ import type { Peer, TlsIdentity } from "../transport.ts";
 
 /** The URI that the cluster's CA issues only to storage nodes. */
 const NODE_URI = /^spiffe:\/\/[^/]+\/node\/[^/]+$/;
-/** That of a tenant's issuer of grants. Its groups are the cluster and the tenant. */
+/** Matches the URI of a tenant's issuer of grants. Its groups are the cluster and the tenant. */
 export const ISSUER_URI = /^spiffe:\/\/([^/]+)\/issuer\/([^/]+)$/;
 
 /** The names of a certificate that the TLS layer has already verified. */
@@ -56,7 +56,7 @@ export function identityProblem(tls: TlsIdentity, now: Date = new Date()): strin
   return null;
 }
 
-/** By the local clock. */
+/** Whether the certificate has expired, by the local clock. */
 export function isExpired(tls: TlsIdentity): boolean {
   return Date.now() > new X509Certificate(tls.cert).validToDate.getTime();
 }
