@@ -22,16 +22,16 @@ import {
   type PolicyNumber,
 } from "#common/protocol/model/policy.ts";
 
-/** For a mount that can start from its pool instead. */
+/** The timeout of the policy request, for a mount that can start from its pool instead. */
 const POLICY_TIMEOUT_MS = 3_000;
 
-/** In a pool: the policy of its last session. */
+/** The file in a pool that has the policy of its last session. */
 const POLICY_FILE = "policy.json";
 
 /** The inputs of the policy, apart from the tenant. */
 export interface PolicySubject {
   readonly namespaces: readonly string[] | "all";
-  /** null: none. */
+  /** The workload's name, or null if none is given. */
   readonly workload: string | null;
 }
 
@@ -94,7 +94,10 @@ export interface CacheChoice {
 export interface CacheSettings {
   readonly cacheMode: CacheMode;
   readonly cacheL2MaxBytes: number;
-  /** true: the option or the policy requires it. null: a new pool is encrypted, and an inherited one need not be. */
+  /**
+   * Whether the pool is to be encrypted. true: the option or the policy requires it. null: a new pool is encrypted, and an inherited one
+   * need not be.
+   */
   readonly cacheEncryption: boolean | null;
   readonly metaTtlMs: number;
   readonly attrTimeoutMs: number;
@@ -103,7 +106,7 @@ export interface CacheSettings {
 
 /** An option that the policy did not grant as asked. */
 export interface Clamp {
-  /** As written after -o. */
+  /** The option's name, as written after -o. */
   readonly option: "cache_mode" | "cache_l2_max" | "cache_encryption" | "meta_ttl_ms" | "attr_timeout" | "entry_timeout";
   /** Sizes in bytes, times in milliseconds. */
   readonly asked: string | number;

@@ -43,11 +43,11 @@ export interface DiskChunksParts {
 
 export class DiskChunks {
   readonly #parts: DiskChunksParts;
-  /** By slot. */
+  /** The writes in progress, by their chunk's slot. */
   readonly #writing = new Map<number, Write[]>();
   /** Space of removed chunks that is not free yet. */
   #leavingBytes = 0;
-  /** False once the filesystem has refused to punch a hole. */
+  /** Whether chunks may be packed. False once the filesystem has refused to punch a hole. */
   canPack = true;
   insertedBlocks = 0;
   evictedChunks = 0;

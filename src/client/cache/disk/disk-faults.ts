@@ -50,7 +50,7 @@ export function faultKind(error: unknown): FaultKind {
 class FaultWindow {
   readonly #atMs: number[] = [];
 
-  /** True when there were too many. */
+  /** Records a fault. Returns whether there were too many within the window. */
   add(nowMs: number): boolean {
     this.#atMs.push(nowMs);
     if (this.#atMs.length > FAULTS_MAX) this.#atMs.shift();

@@ -13,7 +13,7 @@ import { LENGTH_BYTES, trailerBytes } from "./chunk-trailer.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
 
 export const PACK_HEADER_BYTES = SECTOR_BYTES;
-/** Their entries fit the header. */
+/** Limit on a pack's chunks, so that their entries fit the header. */
 export const PACK_CHUNKS_MAX = 64;
 const ENTRY_BYTES = CHUNK_ID_BYTES + LENGTH_BYTES;
 const AT_CRC = PACK_HEADER_BYTES - 4;
@@ -21,7 +21,7 @@ const AT_CRC = PACK_HEADER_BYTES - 4;
 export interface PackEntry {
   readonly id: Uint8Array;
   readonly bytes: number;
-  /** In the file. */
+  /** The chunk's offset in the pack's file. */
   readonly offset: number;
 }
 

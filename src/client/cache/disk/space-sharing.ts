@@ -15,7 +15,7 @@ import type { ChunkIndex } from "../index/chunk-index.ts";
 import { bytesOnDisk, type Space } from "../pool/space.ts";
 import type { DiskChunks } from "./disk-chunks.ts";
 
-/** Evicted at once. It bounds the time on the request loop, and is what an insertion asks for. */
+/** The bytes that are evicted at once. This size bounds the time on the request loop, and is what an insertion asks for. */
 const STEP_BYTES = 64 * MIB;
 /** A pool responds after this time with what it has freed so far, so that the asker can tell a slow disk from a hung process. */
 const YIELD_MS = 2_000;
@@ -55,7 +55,7 @@ export class SpaceSharing {
     this.#parts = parts;
   }
 
-  /** An upper bound: a file takes up to a page more than its blocks and their sums. */
+  /** An upper bound of the space that eviction can free: a file takes up to a page more than its blocks and their sums. */
   get evictableBytes(): number {
     const { index } = this.#parts;
     const bytes = index.totalBytes - index.pinnedBytes;
@@ -85,8 +85,8 @@ export class SpaceSharing {
   }
 
   /**
-   * For staging: has the other pools free what a reservation of `bytes` lacks, each in proportion to its spare bytes. Returns whether
-   * they freed any. No pool evicts anything if all of them together have too little.
+   * Has the other pools free what a staging reservation of `bytes` lacks, each in proportion to its spare bytes. Returns whether they freed
+   * any. No pool evicts anything if all of them together have too little.
    */
   async takeForStaging(bytes: number): Promise<boolean> {
     const { space, ask } = this.#parts;

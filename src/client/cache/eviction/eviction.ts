@@ -45,7 +45,7 @@ const LIFTS = 16;
 /** Rounds for one full sweep of the ghosts: fewer than it takes for levels to wrap around. */
 const SWEEP_PARTS = 16;
 
-/** Lists: LEVELS for the main part, then the window. */
+/** The number of the window's list, which follows the LEVELS lists of the main part. */
 const WINDOW = LEVELS;
 const NONE = -1;
 
@@ -74,7 +74,7 @@ export class Eviction implements ChunkIndexObserver {
   #lowest = 0;
   /** The elapsed fraction of this round. */
   #roundPart = 0;
-  /** In ticks. It advances with the bytes that plain LRU would have missed. */
+  /** The cache's clock, in ticks. It advances with the bytes that plain LRU would have missed. */
   #clock = 0;
   #newcomers = 0;
 
@@ -233,7 +233,7 @@ export class Eviction implements ChunkIndexObserver {
     }
   }
 
-  /** In rounds. */
+  /** The current time, in rounds. */
   get #now(): number {
     return this.#round + this.#roundPart;
   }

@@ -20,9 +20,9 @@ const TAG_SHIFT = 16;
 const NONE = -1;
 
 export interface Ghost {
-  /** Modulo LEVELS. */
+  /** The chunk's level, modulo LEVELS. */
   level: number;
-  /** Modulo TIMES. */
+  /** The time of the chunk's last access, modulo TIMES. */
   time: number;
 }
 
@@ -90,7 +90,7 @@ function bucketOf(id: Uint8Array): number {
   return (((id[20] as number) | ((id[21] as number) << 8)) % PAGE_BUCKETS) * WAYS;
 }
 
-/** Never 0, which marks an empty cell. */
+/** The bits of an id that a cell stores. They are never 0, which marks an empty cell. */
 function tagOf(id: Uint8Array): number {
   return (id[24] as number) | ((id[25] as number) << 8) || 1;
 }

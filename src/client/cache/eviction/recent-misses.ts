@@ -13,7 +13,7 @@ export interface RecentMiss {
   tag: number;
   /** Bytes of the chunk that can still be missed in this use of it. */
   leftBytes: number;
-  /** In rounds. */
+  /** The time at which this use began, in rounds. */
   since: number;
   /** The chunk's lead in rounds when this use began. */
   rounds: number;

@@ -26,7 +26,7 @@ interface Slab {
 export class BlockSums {
   readonly #slabs: (Slab | null)[] = [];
   readonly #freeNumbers: number[] = [];
-  /** For each run length, the slabs with free space. */
+  /** The slabs with free space, for each run length. */
   readonly #withSpace: number[][] = [];
   #slabCount = 0;
 

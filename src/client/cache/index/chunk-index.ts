@@ -38,7 +38,7 @@ const PINNED = 1 << 23;
 /** The block of a chunk without a run is cached. */
 const PRESENT = 1 << 24;
 const LIVE = 1 << 25;
-/** Removed, but still held. */
+/** The flag of a chunk that is removed, but still held. */
 const DOOMED = 1 << 26;
 const NONE = -1;
 
@@ -60,7 +60,7 @@ export class ChunkIndex {
     this.sumWords = sumWords;
   }
 
-  /** Chunks. */
+  /** The number of chunks. */
   get size(): number {
     return this.#size;
   }

@@ -8,7 +8,7 @@ const NUMBER_MAX = 2 ** 31 - 1;
 
 export class PackMembers {
   readonly #slots = new Map<number, number[]>();
-  /** Random, because a pool can contain packs that an earlier release has dropped from the index. */
+  /** The last pack number. It starts at random, because a pool can contain packs that an earlier release has dropped from the index. */
   #lastNumber = randomInt(NUMBER_MAX);
 
   /** A number that no pack has. */
@@ -18,7 +18,7 @@ export class PackMembers {
     return this.#lastNumber;
   }
 
-  /** A copy. */
+  /** The slots of a pack's chunks, as a copy. */
   of(pack: number): number[] {
     return this.#slots.get(pack)?.slice() ?? [];
   }

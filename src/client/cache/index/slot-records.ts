@@ -4,11 +4,14 @@
 
 /** 32-bit words of one record: 64 bytes, one cache line, so that a lookup that ends in a record costs one miss for all of it. */
 const RECORD_WORDS = 16;
-/** 16,384 records, or 1 MiB, which the kernel zeroes on first touch. The array objects for ten million records fit the CPU's caches. */
+/**
+ * A page has 16,384 records, or 1 MiB, which the kernel zeroes on first touch. The array objects for ten million records fit the CPU's
+ * caches.
+ */
 const PAGE_SHIFT = 14;
 const PAGE_SLOTS = 1 << PAGE_SHIFT;
 const PAGE_MASK = PAGE_SLOTS - 1;
-/** Limited by the 26 bits in a hash table entry. 64 Mi blocks of 64 KiB are 4 TiB. */
+/** The number of slots is limited by the 26 bits in a hash table entry. 64 Mi blocks of 64 KiB are 4 TiB. */
 const SLOTS_MAX = 2 ** 26 - 1;
 const NONE = -1;
 /** The word that links free records. A record's new owner overwrites all its words. */

@@ -10,12 +10,15 @@
 import { uptime } from "node:os";
 import { Ticker } from "#common/async/ticker.ts";
 
-/** A restarting node is back by then, so requests wait that long. The 5-second leases have also expired, so others may change files. */
+/**
+ * The time without a connection after which an outage begins. A restarting node is back by then, so requests wait that long. The 5-second
+ * leases have also expired, so others may change files.
+ */
 const OUTAGE_AFTER_MS = 5_000;
 /** The outage starts after this fraction of max_disconnect, if that is sooner. */
 const OUTAGE_AFTER_PART = 0.5;
 const TICK_MAX_MS = 500;
-/** While connected, no outage is about to begin. */
+/** The longest tick interval while connected, when no outage is about to begin. */
 const CONNECTED_TICK_MAX_MS = 1_000;
 const TICKS_PER_LIMIT = 10;
 /** Extra pings. Heartbeats, every second or two, are too rare for the shortest limits. */
@@ -26,13 +29,13 @@ const CLOCK_SLACK_MS = 2_000;
 const PAUSED_AFTER_MS = 2_500;
 /** A tick this late means that the process was frozen or the machine asleep. */
 const FROZEN_AFTER_MS = 5_000;
-/** After that the node gets this long to respond before calls fail: it may have been there all the time. */
+/** After a freeze, the node gets this long to respond before calls fail: it may have been there all the time. */
 const THAW_MS = 30_000;
 
 /** The part of NodeClient (common/transport/rpc-client/node-client.ts) that is watched. */
 export interface WatchedNode {
   readonly connected: boolean;
-  /** performance.now() */
+  /** The performance.now() of the node's last response. */
   readonly lastResponseAtMs: number;
   call(op: "ping", request: Record<string, never>, options: { timeoutMs: number }): Promise<unknown>;
 }
@@ -40,7 +43,7 @@ export interface WatchedNode {
 export interface ConnectionWatchOptions {
   readonly node: WatchedNode;
   readonly maxDisconnectMs: number;
-  /** Once for each time that the limit is reached. */
+  /** Called once each time that the limit is reached. */
   readonly onExpired: (silentMs: number) => void;
   /** Called when a node responds after the expiry. */
   readonly onBack: () => void;
@@ -94,7 +97,7 @@ export class ConnectionWatch implements Disposable {
     return this.#expiredSince === this.#responseAtMs;
   }
 
-  /** Expired, and not just because this process was frozen: waiting for a node is pointless. */
+  /** Whether the limit has expired, and not just because this process was frozen: waiting for a node is pointless. */
   get hasGivenUp(): boolean {
     return this.isExpired && performance.now() - this.#thawedAtMs >= THAW_MS;
   }

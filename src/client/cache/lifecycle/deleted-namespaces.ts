@@ -13,17 +13,20 @@ export interface DeletedNamespacesOptions {
   readonly nameOf: (ns: string) => string;
   /** Whether the pool may have data of the namespace. */
   readonly isOnDisk: (ns: string) => boolean;
-  /** If it rejects, the next check calls it again. */
+  /** Wipes a namespace's cached data. If it rejects, the next check calls it again. */
   readonly wipe: (ns: string) => Promise<void>;
 }
 
-/** In place of an id. */
+/** The placeholder for a namespace id that is not known. */
 const UNKNOWN = "unknown";
 const DELETED = "deleted";
 
 export class DeletedNamespaces {
   readonly #options: DeletedNamespacesOptions;
-  /** By original name, the id that tells a namespace from a later one of that name. The one checked longest ago comes first. */
+  /**
+   * The ids of the used namespaces, by original name. An id tells a namespace from a later one of that name. The one checked longest ago
+   * comes first.
+   */
   readonly #used = new Map<string, string>();
   #isChecking = false;
 

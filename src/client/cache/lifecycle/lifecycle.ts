@@ -11,7 +11,7 @@ import { KeyHealth, type KeySource } from "./key-health.ts";
 import { NodeWait, type WaitedNode } from "./node-wait.ts";
 
 export type WipeReason = "disconnected" | "revoked" | "requested";
-/** Its errors are logged. */
+/** A function that wipes one cache. Its errors are logged. */
 export type Wiper = (reason: WipeReason) => Promise<void> | void;
 
 export interface LifecycleOptions {
@@ -56,7 +56,7 @@ export class Lifecycle implements Disposable {
     this.#wipers.push(wiper);
   }
 
-  /** For a cache above L1. `ns`: the original name of a namespace that was deleted permanently. */
+  /** Registers the wiper of a cache above L1. `ns`: the original name of a namespace that was deleted permanently. */
   onNamespaceWipe(wiper: (ns: string) => Promise<void>): void {
     this.#namespaceWipers.push(wiper);
   }

@@ -19,7 +19,7 @@ export function takeAdoptionLock(poolPath: string): number | null {
   return null;
 }
 
-/** False too where the pool is gone. */
+/** Whether an adopter holds the pool's adoption lock. False if the pool is gone. */
 export function isBeingAdopted(poolPath: string): boolean {
   try {
     const fd = takeAdoptionLock(poolPath);

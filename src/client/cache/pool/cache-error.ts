@@ -4,8 +4,8 @@ export class CacheDirectoryError extends Error {
 }
 
 /**
- * not_found: no such pool. in_use: another process holds its lock. not_yours: it belongs to another tenant or user. failed: the handover
- * failed, and the pool is unchanged.
+ * Why a pool is unavailable. not_found: no such pool. in_use: another process holds its lock. not_yours: it belongs to another tenant or
+ * user. failed: the handover failed, and the pool is unchanged.
  */
 export type PoolErrorCode = "not_found" | "in_use" | "not_yours" | "failed";
 

@@ -14,7 +14,7 @@ export function publicPath(path: string): string {
 }
 
 export class DirectoryHandle implements Disposable {
-  /** For messages. */
+  /** The directory's path, for messages. */
   readonly path: string;
   readonly #fd: number;
 

@@ -26,7 +26,7 @@ export function storeKnownStore(poolPath: string, known: KnownStoreFile): Promis
   return saveLatest(join(poolPath, STORE_FILE), JSON.stringify(known));
 }
 
-/** null if the file is missing or invalid. */
+/** The saved state of the store, or null if the file is missing or invalid. */
 export function readKnownStore(poolPath: string): KnownStoreFile | null {
   try {
     return knownStoreSchema.parse(JSON.parse(readFileSync(join(poolPath, STORE_FILE), "utf8")));

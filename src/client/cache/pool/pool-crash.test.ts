@@ -108,7 +108,7 @@ test("killed while a pool is handed over, either side: one scrub leaves nothing"
       adopter.resumeServing();
       if (!(await survived(adopter))) {
         allSurvived = false;
-        // It may have died before it asked for the pool.
+        // The adopter may have died before it asked for the pool.
         await daemon.kill();
       } else if (!(await survived(daemon))) {
         // The pool is adopted even if the daemon dies during the handover.

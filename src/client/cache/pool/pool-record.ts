@@ -3,7 +3,7 @@ import { readFileSync, readSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
 
-/** Its flock keeps the pool alive. Its content is only informational. */
+/** The file whose flock keeps the pool alive. Its content is only informational. */
 export const LOCK_FILE = "pool.lock";
 /** The record is rewritten in place, since the inode is the lock. One write of fixed length keeps readers from seeing a mix. */
 const RECORD_BYTES = 8_192;
@@ -17,7 +17,7 @@ const poolRecordSchema = z.object({
   /** The kind of holder. Only a staging daemon hands its pool to an adopter. */
   kind: z.enum(["mount", "stage"]),
   mountpoint: z.string().nullable(),
-  /** Set once a wipe has started. The pool can then no longer be adopted. */
+  /** The progress of a wipe, or null if none has started. A pool whose wipe has started can no longer be adopted. */
   wipe: z.object({ bytesDone: z.number(), bytesTotal: z.number() }).nullable(),
 });
 export type PoolRecord = z.infer<typeof poolRecordSchema>;

@@ -51,14 +51,14 @@ export type PoolOwner = Pick<PoolRecord, "tenant" | "cluster" | "mode" | "kind" 
 type RequestHandover = (poolPath: string, socketName: string) => Promise<unknown>;
 
 export interface CloseOptions {
-  /** false leaves everything in place, as a crash would. */
+  /** Whether to wipe the pool. false leaves everything in place, as a crash would. */
   readonly wipe: boolean;
   /** Called several times a second. */
   readonly onProgress?: ((progress: WipeProgress) => void) | undefined;
 }
 
 export class Pool {
-  /** 32 hexadecimal digits. */
+  /** The pool's id: 32 hexadecimal digits. */
   readonly id: string;
   readonly path: string;
   readonly space: Space;
@@ -69,13 +69,13 @@ export class Pool {
   #guard: DirectoryHandle;
   #record: PoolRecord;
   #key: Uint8Array | undefined;
-  /** "borrowed": another process still owns the pool; see borrow(). */
+  /** This process's hold on the pool. "borrowed": another process still owns the pool; see borrow(). */
   #state: "open" | "borrowed" | "lent" | "closing" | "closed" | "handed over" = "open";
-  /** From adoptProvisionally() to confirm(): the adoption lock, and the actions that wait for the confirmation. */
+  /** The adoption lock, and the actions that wait for the confirmation. null except between adoptProvisionally() and confirm(). */
   #provisional: { readonly lockFd: number; readonly deferred: (() => void)[] } | null = null;
   /** The actions that wait for own(). */
   readonly #onOwned: (() => void)[] = [];
-  /** Of the last lendTo(). */
+  /** The outcome of the last lendTo(). */
   #loan: Promise<boolean> = Promise.resolve(false);
 
   private constructor(directory: CacheDirectory, path: string, id: string, lockFd: number, record: PoolRecord, limits: SpaceLimits) {
@@ -147,8 +147,8 @@ export class Pool {
   }
 
   /**
-   * As adopt(), for a process that can still fail to start. Until confirm(), close() deletes nothing, and a staging daemon gets its pool back,
-   * also when this process dies.
+   * Adopts a pool like adopt(), for a process that can still fail to start. Until confirm(), close() deletes nothing, and a staging daemon
+   * gets its pool back, also when this process dies.
    */
   static async adoptProvisionally(
     directory: CacheDirectory,
@@ -183,7 +183,10 @@ export class Pool {
     }
   }
 
-  /** 32 bytes; undefined: the pool holds plaintext. wipeContents() zeroes and replaces the array, so derive subkeys again after it. */
+  /**
+   * The pool's key of 32 bytes. undefined: the pool holds plaintext. wipeContents() zeroes and replaces the array, so derive subkeys again
+   * after it.
+   */
   get key(): Uint8Array | undefined {
     if (this.isLocked) throw new Error(`cache pool ${this.id} is encrypted, and this process does not have its key`);
     return this.#key;
@@ -247,7 +250,7 @@ export class Pool {
     for (const action of this.#onOwned.splice(0)) action();
   }
 
-  /** As whenConfirmed(), but for a borrowed pool it waits for own(). */
+  /** Runs `action` now, or for a borrowed pool at own(), or for a provisional one at confirm(). */
   whenOwned(action: () => void): void {
     if (this.#state === "borrowed") this.#onOwned.push(action);
     else this.whenConfirmed(action);

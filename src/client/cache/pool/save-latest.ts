@@ -1,7 +1,7 @@
 /** Replaces small files in the cache directory off the request loop, which must not wait for a disk that hangs. */
 import { replaceFile } from "#common/process/replace-file.ts";
 
-/** By path: the running replacement, and the text that is to follow it. */
+/** The running replacement of each path, and the text that is to follow it. */
 const running = new Map<string, { next: string | null; done: Promise<void> }>();
 
 /** Replaces the file. Calls during a write coalesce into one further write of the newest text. @throws the system's error */

@@ -40,7 +40,10 @@ const SLAB_FRACTION = 16;
 export const FILESYSTEM_MAX_USED = 0.9;
 /** The filesystem's overhead for names and extents, as a fraction of the data. */
 const OVERHEAD = 1 / 64;
-/** Stays free below that limit for the control files of pools that start later, about 32 KiB each, which are written without a reservation. */
+/**
+ * The space that stays free below the filesystem's limit for the control files of pools that start later, about 32 KiB each, which are
+ * written without a reservation.
+ */
 const CONTROL_FILES_BYTES = MIB;
 /** The default limit of all pools together, as a fraction of the filesystem. */
 const DEFAULT_NODE_SHARE = 0.8;
@@ -133,9 +136,9 @@ export class Space implements Disposable {
   /** The write of the file that runs in the background. */
   #writing: Promise<void> | null = null;
   #isReplenishing = false;
-  /** On the disk. */
+  /** The reserved bytes that are on the disk. */
   #settled = 0;
-  /** Reserved, and not yet on the disk. */
+  /** The reserved bytes that are not yet on the disk. */
   #pending = 0;
   /** The unallocated part of the slab. */
   #free = 0;
@@ -143,7 +146,7 @@ export class Space implements Disposable {
   #unwrittenMax = 0;
   /** The slab holds released bytes, which the filesystem has not yet been seen to have free. */
   #isRecycled = false;
-  /** Not created yet. */
+  /** The layout that is still to be created, or null if it exists. */
   #layout: Layout | null;
   #refusedUntil = 0;
   /** See holdAt(). */
@@ -176,7 +179,7 @@ export class Space implements Disposable {
     this.#createLayout();
   }
 
-  /** Reserved and not released. */
+  /** The bytes that are reserved and not released. */
   get usedBytes(): number {
     return this.#settled + this.#pending;
   }
@@ -317,7 +320,7 @@ export class Space implements Disposable {
     this.#write();
   }
 
-  /** As trim(), but keeps up to `keptBytes` of the slab. @throws a system error */
+  /** Returns the unused slab to the node's budget, except for up to `keptBytes`. @throws a system error */
   trimInBackground(keptBytes: number): Promise<void> {
     this.#free = Math.min(this.#free, keptBytes);
     this.#unwrittenMax = this.#pending + this.#free;
@@ -382,7 +385,7 @@ export class Space implements Disposable {
     return await Promise.all(others.map(async (path) => ({ path, ...(await read(path)) })));
   }
 
-  /** Under node.lock. Returns whether the layout exists. */
+  /** Creates the layout if it fits. Call it under node.lock. Returns whether the layout exists. */
   #createLayout(): boolean {
     if (this.#layout === null) return true;
     const { unwrittenBytes } = this.#otherPools();

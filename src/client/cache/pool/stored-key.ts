@@ -13,7 +13,7 @@ import type { KeyRing } from "#client/crypto/key-ring.ts";
 import { secretCopy, wrapKey } from "#client/crypto/key-wrap.ts";
 import { POOL_KEY_FILE } from "./pool-key.ts";
 
-/** In place of a namespace, for a pool that may hold any. No namespace has this name, so no grant has its key. */
+/** The placeholder for the namespace of a pool that may hold any. No namespace has this name, so no grant has its key. */
 export const WHOLE_TENANT = "*";
 
 export const storedKeySchema = z.object({ epoch: z.int().positive(), namespaces: z.array(z.string()).min(1), wrapped: z.base64() });
@@ -40,7 +40,7 @@ export function wrapPoolKey(ring: KeyRing, poolId: string, scope: KeyScope, key:
   return { ...scope, wrapped };
 }
 
-/** null: it is corrupt, belongs to another pool, or the ring lacks a key. */
+/** Unwraps a pool's key. Returns null if it is corrupt, belongs to another pool, or the ring lacks a key. */
 export function unwrapPoolKey(ring: KeyRing, poolId: string, stored: StoredKey): Uint8Array | null {
   let wrapping: Uint8Array | undefined;
   try {
@@ -61,7 +61,7 @@ export function reachesAll(grant: SealedGrant | undefined, namespaces: readonly 
   return grant === undefined || new Set(namespaces).isSubsetOf(new Set(grant.namespaces.map(({ ns }) => ns)));
 }
 
-/** null if the file is missing or invalid. */
+/** The pool's wrapped key, or null if the file is missing or invalid. */
 export function readStoredKey(poolPath: string): StoredKey | null {
   try {
     return storedKeySchema.parse(JSON.parse(readFileSync(join(poolPath, POOL_KEY_FILE), "utf8")));

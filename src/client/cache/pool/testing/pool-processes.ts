@@ -26,7 +26,7 @@ export interface Started {
   end(): Promise<void>;
 }
 
-/** `prefix`: a command that runs it, such as strace. */
+/** Starts a pool process. `prefix`: a command that runs it, such as strace. */
 export function start(args: readonly string[], prefix: readonly string[] = []): Started {
   const env = { ...process.env, KISEKI_TEST_SEED: String(SEED + started++) };
   const child = Bun.spawn([...prefix, process.execPath, SCRIPT, ...args], { env, stdin: "pipe", stdout: "pipe", stderr: "pipe" });
@@ -51,7 +51,7 @@ export function start(args: readonly string[], prefix: readonly string[] = []): 
         child.stdin.write("\n");
         child.stdin.flush();
       } catch {
-        // It has ended.
+        // The process has ended.
       }
     },
     kill: async () => {
