@@ -45,7 +45,7 @@ export function namespaceInfo(label: KeyLabelName, namespace: string): Uint8Arra
 
 export class EpochKeys {
   readonly epoch: number;
-  /** null in a tenant epoch. */
+  /** The namespace of these keys, or null in a tenant epoch. */
   readonly namespace: string | null;
   readonly #dataKey: Uint8Array;
   readonly #root: HmacSha256;
@@ -103,7 +103,7 @@ export class EpochKeys {
     return key;
   }
 
-  /** For a Worker. */
+  /** Copies the data key into shared memory, for a Worker. */
   exportKey(): Uint8Array {
     return sharedCopy(this.#dataKey);
   }

@@ -4,7 +4,7 @@ type Ageing = () => boolean;
 /** The capacity of one generation. Caches that share it age together, so their number does not multiply their memory. */
 export class SharedCapacity {
   readonly #capacity: number;
-  /** Only caches with entries, so that unused ones cost no time and can be garbage-collected. */
+  /** The caches that age together. Only those with entries are listed, so that unused ones cost no time and can be garbage-collected. */
   readonly #caches = new Set<Ageing>();
   #youngCount = 0;
 

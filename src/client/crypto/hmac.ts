@@ -51,7 +51,7 @@ export function hkdfExpand32(prk: HmacSha256, info: Uint8Array): Uint8Array {
 /** The counter of HKDF-Expand's first block. */
 const FIRST_BLOCK = Uint8Array.of(1);
 
-/** Both steps, for a salt that is used once. The caller must zero the result at once. */
+/** HKDF-Extract and HKDF-Expand, for a salt that is used once. The caller must zero the result at once. */
 export function hkdfOnce(keyMaterial: Uint8Array, salt: Uint8Array, ...info: Uint8Array[]): Uint8Array {
   const prk = hkdfExtract(salt, keyMaterial);
   const expand = createHmac("sha256", prk);
@@ -60,7 +60,7 @@ export function hkdfOnce(keyMaterial: Uint8Array, salt: Uint8Array, ...info: Uin
   return expand.update(FIRST_BLOCK).digest();
 }
 
-/** The same for a key that is kept. The caller must zero the result. */
+/** Derives 32 bytes with HKDF, for a key that is kept. The caller must zero the result. */
 export function hkdf32(keyMaterial: Uint8Array, salt: Uint8Array, info: Uint8Array): Uint8Array {
   const derived = hkdfOnce(keyMaterial, salt, info);
   const key = secretCopy(derived);

@@ -30,7 +30,7 @@ export function nameHash(keys: NamespaceKeys, parentIno: number, name: string): 
   return hash(keys.name, parentIno, name);
 }
 
-/** The same for the name of an extended attribute of `ino`, under another key. */
+/** The keyed hash of the name of an extended attribute of `ino`. It works like nameHash, under another key. */
 export function xattrNameHash(keys: NamespaceKeys, ino: number, name: string): Uint8Array {
   return hash(keys.xattrName, ino, name);
 }

@@ -80,7 +80,7 @@ function recordAad(keys: RecordKeys, recordKey: Uint8Array, link: number, fileId
   return aadViews[fileIdAt + FILE_ID_BYTES + recordKey.length] as Uint8Array;
 }
 
-/** The same for a piece of a chain. */
+/** The AAD of a piece of a chain, as a view of the scratch buffer. */
 function pieceAad(keys: RecordKeys, recordKey: Uint8Array, link: number, fileId: FileId, previousTag: Uint8Array): Uint8Array {
   const { length } = recordAad(keys, recordKey, link, fileId);
   aad[0] = CHAIN_VERSION;
@@ -176,7 +176,7 @@ export function sealPiece(
   return { value, end: { epoch, tag: value.slice(-TAG_BYTES) } };
 }
 
-/** For a record that openRecord has accepted. null: it is no chain. */
+/** The end and the piece count of a record that openRecord has accepted, or null if it is no chain. */
 export function chainOf(sealed: Uint8Array): { end: ChainEnd; pieces: number } | null {
   if (sealed[0] !== CHAIN_VERSION) return null;
   let pieces = 0;
