@@ -41,7 +41,7 @@ import { Tenant } from "./storage/tenant.ts";
 import { Volumes } from "./storage/volumes.ts";
 
 const LEASE_NAME = "kiseki-csi-controller";
-/** For the warning and the metric of its expiry. The kubelet updates a Secret about as often. */
+/** How often the issuer is reread, for the warning and the metric of its expiry. The kubelet updates a Secret about as often. */
 const ISSUER_REREAD_MS = 60_000;
 
 export interface MachineApiSettings extends TlsFiles, GrantTimes {
@@ -59,9 +59,9 @@ export interface ControllerSettings {
   readonly metricsAddress: Address | null;
   readonly keepDeletedMs: number;
   readonly serviceAccountDirectory: string;
-  /** In the leader election. */
+  /** This controller's name in the leader election. */
   readonly identity: string;
-  /** For the progress of a copy. */
+  /** Formats a size for the progress of a copy. */
   readonly formatBytes: (bytes: number) => string;
 }
 

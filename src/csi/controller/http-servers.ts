@@ -9,7 +9,7 @@ import { type Address, formatAddress } from "#common/protocol/address.ts";
 import { KIB } from "#common/protocol/limits.ts";
 
 const REQUEST_MAX_BYTES = 16 * KIB;
-/** Longer than a plugin waits for a grant. */
+/** The idle timeout is longer than a plugin waits for a grant. */
 const IDLE_SECONDS = 90;
 const RELOAD_MS = 1_000;
 

@@ -7,7 +7,7 @@ import { isConflict } from "../kubernetes/api.ts";
 const PREFIX = "kiseki_csi_controller";
 
 interface ControllerState {
-  /** It listens, and is not stopping. An outage does not count, so that its cause reaches the pods' events. */
+  /** Whether the controller listens, and is not stopping. An outage does not count, so that its cause reaches the pods' events. */
   readonly isReady: boolean;
   readonly isLeader: boolean;
   readonly issuerEnd: Date;
@@ -18,7 +18,7 @@ interface ControllerState {
 export class Monitoring {
   readonly #times = new OperationTimes<string>();
 
-  /** A CallListener. */
+  /** Records a gRPC call, as a CallListener. */
   readonly onCall = (operation: string, code: Code, seconds: number): void => {
     this.#times.of(operation).ended(seconds * 1_000, errorName(code));
   };

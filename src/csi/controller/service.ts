@@ -19,7 +19,7 @@ const CALLS = [
   ControllerCall.EXPAND_VOLUME,
   ControllerCall.SINGLE_NODE_MULTI_WRITER,
 ];
-/** For a request without a size, which Kubernetes never sends. */
+/** The volume's size for a request without a size, which Kubernetes never sends. */
 const DEFAULT_BYTES = 2n ** 30n;
 /** Keeps a response below gRPC's 4 MiB. */
 const SNAPSHOTS_LISTED_MAX = 8_192;
@@ -97,7 +97,7 @@ class Creations {
   readonly #volumes: Volumes;
   readonly #stop: AbortSignal;
   readonly #queue = new KeyedSerial();
-  /** By volume: a failed copy whose caller had given up. Repeating it could take as long, and never reach a caller. */
+  /** For each volume, the error of a failed copy whose caller had given up. Repeating it could take as long, and never reach a caller. */
   readonly #unreported = new Map<string, StatusError>();
 
   constructor(volumes: Volumes, stop: AbortSignal) {

@@ -3,7 +3,7 @@ import { VERSION } from "#common/version.ts";
 import { Expansion, Identity, PluginService } from "./csi_pb.ts";
 import { type Route, routesOf } from "./server.ts";
 
-/** Stored in every PersistentVolume, so it cannot change. */
+/** The driver's name is stored in every PersistentVolume, so it cannot change. */
 export const DRIVER_NAME = "kiseki.csi";
 
 export function identityRoutes(isReady: () => boolean = () => true): Route[] {

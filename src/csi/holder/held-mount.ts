@@ -44,7 +44,7 @@ export class HeldMount implements Disposable {
     [this.device, this.memory] = fds;
   }
 
-  /** null: it is another message, whose descriptors are closed. */
+  /** The mount that a message carries. For any other message, it closes the descriptors and returns null. */
   static of({ text, fds }: DescriptorMessage): HeldMount | null {
     const message = parseMessage(mountSchema, text);
     const [device, memory, program] = fds;

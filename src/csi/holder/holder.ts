@@ -30,7 +30,7 @@ export class Holder {
   readonly #path: string;
   readonly #socket: DescriptorSocket;
   readonly #log: Logger;
-  /** By id. */
+  /** The held mounts, by id. */
   readonly #entries = new Map<string, Entry>();
   /** The identity of this holder's socket, and of the latest one that has all of its mounts. */
   readonly #identity: string;
@@ -104,7 +104,7 @@ export class Holder {
       if (replaces !== null && otherId !== id && other.mount.message.replaces === replaces) this.#release(other);
   }
 
-  /** It is of a new process, to which the old one has not handed the mount over yet. */
+  /** Whether the entry belongs to a new process, to which the old one has not handed the mount over yet. */
   #isWaiting({ mount: { message } }: Entry): boolean {
     return message.replaces !== null && this.#entries.has(message.replaces);
   }
@@ -138,7 +138,7 @@ export class Holder {
     try {
       if (identity !== this.#supplied) for (const { mount } of this.#entries.values()) await send(this.#path, mount.message, mount.fds);
     } catch {
-      // It has died. Its next start binds another socket.
+      // The other holder has died. Its next start binds another socket.
       return false;
     }
     if (identity !== this.#supplied) this.#log.info({ mounts: this.#entries.size }, "another holder has the socket and the mounts");

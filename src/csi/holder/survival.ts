@@ -37,7 +37,7 @@ const ROUND_MS = { busy: 100, idle: 1_000 };
 const EXAMINE_MS = 15_000;
 /** The kubelet finds a new socket within seconds. */
 const REGISTRATION_MS = 60_000;
-/** For a flush, and for mount processes to exit. Both follow the stop timeout, and must fit into the pod's grace period. */
+/** The timeout for a flush, and for mount processes to exit. Both follow the stop timeout, and must fit into the pod's grace period. */
 const FLUSH_TIMEOUT_MS = 5_000;
 const EXIT_TIMEOUT_MS = 60_000;
 
@@ -59,7 +59,7 @@ export class Survival {
   /** The performance.now() of the last change among the mounts, and of their last examination. */
   #changedAtMs = performance.now();
   #examinedAtMs = Number.NEGATIVE_INFINITY;
-  /** False while another plugin on this machine has the sockets. */
+  /** Whether this plugin is in charge. It is false while another plugin on this machine has the sockets. */
   isActive = true;
   /** Kubernetes stops the old pod once the new one is ready. This never becomes false again. */
   isReady = false;

@@ -20,7 +20,7 @@ const CONCURRENT_UPGRADES = 4;
 /** A mount that hangs must not keep the others waiting, so an upgrade counts only this long: until the mount responds, and from then on. */
 const COUNTS_FOR_MS = { asking: 1_000, moving: 30_000 };
 const RETRY = { firstMs: 1_000, maxMs: 30_000 };
-/** Well within the kubelet's two minutes for a call. */
+/** This timeout is well within the kubelet's two minutes for a call. */
 const REVIVE_TIMEOUT_MS = 30_000;
 const REVIVE_POLL_MS = 50;
 /** How often the holder is asked while every mount has a process. It may have others, which were unmounted meanwhile. */
@@ -54,12 +54,12 @@ function runsThisBinary(pid: number): boolean {
 export class Takeover {
   readonly #settings: TakeoverSettings;
   readonly #log: Logger;
-  /** As the mount table shows it. */
+  /** The kubelet's directory, as the mount table shows it. */
   readonly #kubeletDirectory: string;
-  /** These two are by mountpoint. The first has the performance.now() until which the upgrade counts. */
+  /** For each mountpoint, the performance.now() until which its upgrade counts. */
   readonly #upgrading = new Map<string, number>();
   readonly #failures = new Map<string, { readonly count: number; readonly retryAtMs: number }>();
-  /** These two have ids of held mounts: those with a supervisor from here, and the unmounted ones that have had one. */
+  /** #supervised and #triedToFlush have ids of held mounts: those with a supervisor from here, and the unmounted ones that have had one. */
   readonly #supervised = new Set<string>();
   readonly #triedToFlush = new Set<string>();
   #sweptAtMs = Number.NEGATIVE_INFINITY;
@@ -80,7 +80,7 @@ export class Takeover {
     return runtimeEntries().filter((entry) => this.#isOurs(entry));
   }
 
-  /** Also those whose supervisor is restarting their process. */
+  /** The driver's live mounts, including those whose supervisor is restarting their process. */
   #live(): RuntimeEntry[] {
     return runtimeEntries((entry) => this.#isOurs(entry) && livePidOf(entry) !== null);
   }

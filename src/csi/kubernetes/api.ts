@@ -74,7 +74,7 @@ export class KubernetesApi {
     this.namespace = this.#read("namespace");
   }
 
-  /** null: it does not exist. */
+  /** The object at `path`, or null if it does not exist. */
   async get<T>(path: string): Promise<T | null> {
     return await this.#call<T>("GET", path).catch(nullIfAbsent);
   }

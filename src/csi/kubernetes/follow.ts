@@ -56,7 +56,7 @@ export async function follow<T extends KubernetesObject>(
     } catch (error) {
       failures++;
       const status = error instanceof ApiError ? error.status : 0;
-      // Not only "gone": after a restore of etcd, the version is too new.
+      // Any error status drops the version, not only "gone": after a restore of etcd, the version is too new.
       if (status !== 0) version = null;
       if (status !== GONE && !stop.aborted) log.warn({ collection }, `${messageOf(error)}; trying again`);
     }

@@ -72,7 +72,7 @@ export class Election {
     return pathOf("leases", { namespace: this.#api.namespace, name: this.#name });
   }
 
-  /** false: another process holds it. */
+  /** Acquires or renews the lease. Returns false if another process holds it. */
   async #acquire(): Promise<boolean> {
     const lease = await this.#api.get<Lease>(this.#path);
     // The API wants microseconds.

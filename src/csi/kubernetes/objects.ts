@@ -4,7 +4,7 @@ type Texts = Readonly<Record<string, string>>;
 
 export interface Metadata {
   readonly name: string;
-  /** Absent for an object of the whole cluster. */
+  /** The Kubernetes namespace, which is absent for an object of the whole cluster. */
   readonly namespace?: string;
   readonly uid: string;
   readonly resourceVersion: string;

@@ -35,8 +35,8 @@ export interface MachineGrant {
   /** The text of a credentials file. */
   readonly credentials: string;
   readonly serial: string;
-  /** False for a read-only volume, whatever was asked for. */
+  /** Whether the grant allows writes. It is false for a read-only volume, whatever was asked for. */
   readonly isWritable: boolean;
-  /** From now on. A duration, because the machine's clock may differ. */
+  /** The grant's remaining lifetime. It is a duration, because the machine's clock may differ. */
   readonly lifetimeMs: number;
 }

@@ -69,7 +69,7 @@ export class Datasets {
     if (outcome !== null) throw outcome;
   }
 
-  /** For running pods, which do not wait: a long outage or a kill of the mount wipes its datasets. */
+  /** Stages datasets again for running pods, which do not wait: a long outage or a kill of the mount wipes its datasets. */
   restage(volume: VolumeRecord, paths: readonly string[], control: ControlClient): void {
     if (paths.length > 0 && !this.#jobs.has(volume.id)) this.#start(volume, paths, control);
   }

@@ -7,14 +7,14 @@ import { ID_MAX } from "#common/config/syntax/accounts.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
 import { InvalidVolume, quoted } from "../volumes/volume-error.ts";
 
-/** g+rwxs */
+/** The mode bits g+rwxs. */
 const GROUP_BITS = 0o2070;
 const OTHERS_WRITE = 0o002;
 const PERMISSION_BITS = 0o7777;
-/** For chown(2). */
+/** The id that makes chown(2) leave an owner or group unchanged. */
 const UNCHANGED = -1;
 
-/** null: the pod has none. @throws InvalidVolume */
+/** The pod's fsGroup, or null if the pod has none. @throws InvalidVolume */
 export function parseFsGroup(text: string): number | null {
   if (text === "") return null;
   if (/^\d{1,10}$/.test(text) && Number(text) <= ID_MAX) return Number(text);

@@ -17,7 +17,7 @@ import type { Records, VolumeRecord } from "./records.ts";
 
 /** The key in a volume's Secret. */
 const SECRET_KEY = "credentials.json";
-/** Between failed renewals. The last delays are shorter, so that several attempts precede the expiry. */
+/** The backoff between failed renewals. The last delays are shorter, so that several attempts precede the expiry. */
 const RETRY = { firstMs: 1_000, maxMs: 30_000 };
 const LAST_ATTEMPTS = 4;
 /** A mount takes a moment to change to a new grant, and reports the refusal of the old one until then. */
@@ -51,14 +51,17 @@ export interface GrantsOptions {
 
 export class Grants {
   readonly #options: GrantsOptions;
-  /** By volume: its failures in a row, and the performance.now() before which it is not tried again. */
+  /** Each volume's failures in a row, and the performance.now() before which it is not tried again. */
   readonly #retries = new Map<string, { readonly failures: number; readonly atMs: number }>();
 
   constructor(options: GrantsOptions) {
     this.#options = options;
   }
 
-  /** Not the volume's own queue: a long flush holds that, and needs the grant to be renewed meanwhile. */
+  /**
+   * Serializes work on a volume's grant. It avoids the volume's own queue: a long flush holds that, and needs the grant to be renewed
+   * meanwhile.
+   */
   #inTurn<T>(id: string, work: () => Promise<T>): Promise<T> {
     return this.#options.locks.run(`grant ${id}`, work);
   }
@@ -117,7 +120,7 @@ export class Grants {
     const isDue = Date.now() >= grant.renewAtMs;
     if (!(isDue || isRefused) || (performance.now() < atMs && (failures > 0 || !isDue))) return true;
     return await this.#inTurn(id, async () => {
-      // It was renewed or ended meanwhile.
+      // The grant was renewed or ended meanwhile.
       if (records.grant(id)?.serial !== grant.serial) return true;
       try {
         await this.#fetch(volume);

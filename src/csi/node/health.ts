@@ -15,9 +15,9 @@ export interface Amounts {
 }
 
 export interface VolumeHealth {
-  /** As df shows it. null: unknown. */
+  /** The volume's usage as df shows it, or null if it is unknown. */
   readonly usage: { readonly bytes: Amounts; readonly inodes: Amounts } | null;
-  /** null: the volume works. */
+  /** The volume's problem, or null if it works. */
   readonly problem: string | null;
 }
 

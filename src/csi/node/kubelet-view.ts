@@ -11,16 +11,16 @@ import { Code, StatusError } from "../grpc/status.ts";
 const LINKS_MAX = 40;
 /** Before Linux 5.8, a read of the mount table can miss an entry while others change. */
 const TABLE_READS = 3;
-/** Its group is the kubelet's directory. */
+/** Matches a volume's path, and captures the kubelet's directory. */
 const KUBELET_PATH = /^(.+)\/(?:pods\/[^/]+\/volumes|plugins\/kubernetes\.io)\//;
 
 /** A path of a call. */
 export interface KubeletPath {
-  /** As the kubelet has written it. */
+  /** The path as the kubelet has written it. */
   readonly given: string;
-  /** As the plugin's mount table shows it. */
+  /** The path as the plugin's mount table shows it. */
   readonly real: string;
-  /** The kubelet's. null: the plugin's pid namespace does not have it. */
+  /** The kubelet's pid, or null if the plugin's pid namespace does not have it. */
   readonly callerPid: number | null;
 }
 

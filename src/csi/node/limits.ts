@@ -18,12 +18,12 @@ const INLINE_CACHE_SHARE = 1 / 2;
 const MEMORY_OPTION = "cache_l1_max=";
 
 export interface LimitSettings {
-  /** Mounts of any kind. */
+  /** The limit on mounts of any kind. */
   readonly volumesMax: number;
   readonly allowsInline: boolean;
-  /** For each Kubernetes namespace. */
+  /** The limit on inline volumes for each Kubernetes namespace. */
   readonly inlineVolumesMax: number;
-  /** The disk caches of all volumes together. */
+  /** The limit on the disk caches of all volumes together. */
   readonly cacheMaxBytes: number;
   /** The largest disk cache of an inline volume, and the most that those of a Kubernetes namespace may pin together. null: the default. */
   readonly inlineCacheMaxBytes: number | null;

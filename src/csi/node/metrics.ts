@@ -21,7 +21,7 @@ const VOLUME_TIMEOUT_MS = 5_000;
 interface VolumeNumbers {
   readonly id: string;
   readonly isHealthy: boolean;
-  /** null: the mount does not respond. */
+  /** The mount's statistics, or null if it does not respond. */
   readonly stats: ReportedStats | null;
 }
 

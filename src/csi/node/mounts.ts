@@ -16,14 +16,14 @@ const MOUNT_TYPE = "fuse.kiseki";
 /** A restart or live upgrade of a mount's process takes about a second. */
 const RESTART_TIMEOUT_MS = 20_000;
 const RESTART_POLL_MS = 50;
-/** Well within the two minutes for which the kubelet waits, so that the pod's event has the cause. */
+/** This timeout is well within the two minutes for which the kubelet waits, so that the pod's event has the cause. */
 const CONNECT_TIMEOUT = "45s";
 
 export interface MountSettings {
-  /** As the option data_addr. */
+  /** The nodes' addresses, in the form of the option data_addr. */
   readonly dataAddresses: string;
   readonly cacheDirectory: string;
-  /** Of all volumes together. */
+  /** The cache limit of all volumes together. */
   readonly cacheMaxBytes: number;
   /** The administrator's options for every mount. They override a volume's, which a pod's author may have chosen. */
   readonly options: readonly string[];
@@ -33,7 +33,7 @@ export interface MountSettings {
 export interface ServedMount {
   readonly mount: MountEntry;
   readonly control: ControlClient;
-  /** null: it does not respond. */
+  /** Fetches the mount's report, or null if the mount does not respond. */
   readonly report: () => Promise<MountReport | null>;
 }
 
@@ -44,7 +44,10 @@ export function volumeAt(path: string): MountEntry | null {
   throw new StatusError(Code.failedPrecondition, `${path}: a filesystem of type ${mount.type} is mounted there; unmount it`);
 }
 
-/** By control socket. The runtime has 256 HTTP requests in flight at most, so all who ask a mount that hangs share one. */
+/**
+ * The pending requests for reports, by control socket. The runtime has 256 HTTP requests in flight at most, so all who ask a mount that
+ * hangs share one.
+ */
 const reports = new Map<string, Promise<MountReport | null>>();
 
 function reportOf(socket: string): Promise<MountReport | null> {

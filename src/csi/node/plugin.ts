@@ -42,7 +42,7 @@ export interface PluginJob {
   readonly stateDirectory: string;
   readonly mounts: MountSettings;
   readonly limits: LimitSettings;
-  /** null: only volumes with a Secret can be mounted, and events are only logged. */
+  /** The controller's client. If it is null, only volumes with a Secret can be mounted, and events are only logged. */
   readonly controller: ControllerClient | null;
   readonly survival: Survival;
   readonly metricsAddress: Address | null;

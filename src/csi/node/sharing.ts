@@ -59,14 +59,14 @@ export async function changesGrant(volume: VolumeRecord, served: ServedMount, be
 }
 
 export interface Newcomer {
-  /** As the pod's PersistentVolume would be staged. */
+  /** The volume's record, as the pod's PersistentVolume would be staged. */
   readonly volume: VolumeRecord;
   readonly persistentVolume: PersistentVolume;
   readonly isReadOnly: boolean;
 }
 
 /**
- * For a pod with a Secret. False: it needs a mount of its own, whatever its grant is.
+ * Whether a pod with a Secret may share the staged mount. If not, it needs a mount of its own, whatever its grant is.
  * @throws StatusError, InvalidVolume
  */
 export function mayShareWithSecret(staged: VolumeRecord, { volume, persistentVolume, isReadOnly }: Newcomer): boolean {

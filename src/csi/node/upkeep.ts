@@ -12,7 +12,7 @@ import { boundTargets, type Volumes } from "./volumes.ts";
 
 /** A round reads up to two small files for each volume, to find the grants that are due. */
 const ROUND_MS = 2_000;
-/** It examines this many mounts, in turn. That costs the plugin and the mount milliseconds, so it must not grow with their number. */
+/** A round examines this many mounts, in turn. That costs the plugin and the mount milliseconds, so it must not grow with their number. */
 const MOUNTS_PER_ROUND = 3;
 
 export interface UpkeepOptions {
@@ -22,7 +22,7 @@ export interface UpkeepOptions {
   readonly grants: Grants;
   readonly events: Events;
   readonly cache: CacheDirectory;
-  /** False while another plugin has the machine's volumes. */
+  /** Whether this plugin is in charge. It is false while another plugin has the machine's volumes. */
   readonly isActive: () => boolean;
   readonly log: Logger;
 }
@@ -33,7 +33,7 @@ export class Upkeep {
   readonly #running = new Set<string>();
   /** The volumes whose dead mounts were reported. */
   readonly #lost = new Set<string>();
-  /** True at the start, for the caches from before a reboot. */
+  /** Whether the cache directory needs a scrub. It is true at the start, for the caches from before a reboot. */
   #isScrubDue = true;
   /** The index of the volume whose mount is examined next. */
   #next = 0;

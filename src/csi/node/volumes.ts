@@ -31,15 +31,15 @@ import {
   usesGrant,
 } from "./sharing.ts";
 
-/** After any other error the kubelet assumes that nothing is mounted, and never asks to unmount. */
+/** After any error but these, the kubelet assumes that nothing is mounted, and never asks to unmount. */
 const PASSING_CODES: readonly Code[] = [Code.canceled, Code.deadlineExceeded, Code.unavailable];
 const SCRATCH_DIRECTORY = "read-only";
 
 export interface Staging {
-  /** Without targets. */
+  /** The volume's record, without targets. */
   readonly volume: VolumeRecord;
   readonly datasets: readonly string[];
-  /** From the volume's Secret. */
+  /** The grant from the volume's Secret, or null without a Secret. */
   readonly ownGrant: string | null;
 }
 
@@ -47,14 +47,14 @@ export interface Publication extends Staging {
   readonly target: string;
   readonly isReadOnly: boolean;
   readonly pod: Pod | null;
-  /** null: an inline volume. */
+  /** The pod's PersistentVolume, or null for an inline volume. */
   readonly persistentVolume: PersistentVolume | null;
   readonly fsGroup: number | null;
   readonly fsGroupPolicy: FsGroupPolicy;
 }
 
 export interface VolumesOptions {
-  /** For the mounts that are not staged. */
+  /** The directory for the mounts that are not staged. */
   readonly inlineDirectory: string;
   readonly records: Records;
   readonly limits: Limits;
@@ -225,7 +225,7 @@ export class Volumes {
       this.#requireUnknown(mountpoint);
       records.saveVolume(volume);
     }
-    // For the same reason, only its own pods renew the grant of a staged mount that has pods.
+    // The call may be for another PersistentVolume, so only its own pods renew the grant of a staged mount that has pods.
     if (!isKept || volume.isInline) grants.useOwn(volume, ownGrant);
     this.#starting.add(id);
     try {
@@ -391,7 +391,7 @@ export class Volumes {
     records.removeVolume(volume.id);
   }
 
-  /** In the queue. Removes a volume that no pod has, after a failure that the caller reports. */
+  /** Removes a volume that no pod has, after a failure that the caller reports. Call it in the volume's queue. */
   async #undo(id: string): Promise<void> {
     const volume = this.#options.records.volume(id);
     if (volume === null || boundTargets(volume).length > 0) return;

@@ -10,7 +10,7 @@ import { createIssuer } from "#common/pki/issuers.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { isConflict, type KubernetesApi } from "../kubernetes/api.ts";
 
-/** As for a tenant. Nothing renews the issuer, because nothing here can read it. */
+/** The issuer is valid for as long as a tenant's certificate. Nothing renews the issuer, because nothing here can read it. */
 const VALIDITY_DAYS = 3650;
 const DAY_MS = 86_400_000;
 const ISSUER_LABEL = "kubernetes";
@@ -26,7 +26,10 @@ export interface FirstStart {
   readonly secret: string;
 }
 
-/** "missing": the tenant may have data, and its Secret is gone. New credentials could not decrypt that data, so there are none. */
+/**
+ * The state of the tenant's Secret. "missing": the tenant may have data, and its Secret is gone. New credentials could not decrypt that
+ * data, so there are none.
+ */
 export type SecretState = "created" | "exists" | "missing";
 
 function createSecret(api: Api, name: string, stringData: Record<string, string>, query = ""): Promise<unknown> {

@@ -18,14 +18,14 @@ export type FsGroupPolicy = (typeof FS_GROUP_POLICIES)[number];
 export interface VolumeAttributes {
   /** The directory that pods see, from the namespace's root: absolute and normalized. */
   readonly subdir: string;
-  /** To stage before a pod starts, from the root that pods see: absolute and normalized. */
+  /** The paths to stage before a pod starts, from the root that pods see: absolute and normalized. */
   readonly datasets: readonly string[];
   readonly options: readonly string[];
   readonly fsGroup: FsGroupPolicy;
 }
 
 export interface InlineAttributes extends VolumeAttributes {
-  /** null: the only namespace or snapshot of the pod's grant. */
+  /** The tree to mount, or null for the only namespace or snapshot of the pod's grant. */
   readonly volume: VolumeHandle | null;
 }
 

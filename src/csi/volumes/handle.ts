@@ -12,13 +12,13 @@ const SUFFIX_PATTERN = /^[!-~]{1,253}$/;
 
 export interface VolumeHandle {
   readonly namespace: string;
-  /** null: the live tree. */
+  /** The snapshot's name, or null for the live tree. */
   readonly snapshot: string | null;
-  /** Only makes the handle unique: the kubelet takes two volumes with one handle for the same. */
+  /** The suffix, if any, only makes the handle unique: the kubelet takes two volumes with one handle for the same. */
   readonly suffix: string | null;
 }
 
-/** null: the text is no handle. */
+/** The parts of a handle, or null if the text is no handle. */
 export function parseHandle(text: string): VolumeHandle | null {
   const [, namespace = "", snapshot = null, suffix = null] = /^([^@#]*)(?:@([^#]*))?(?:#(.*))?$/.exec(text) ?? [];
   if (!NAMESPACE_NAME_PATTERN.test(namespace) || namespace === ALL_NAMESPACES) return null;

@@ -15,9 +15,9 @@ const SETTINGS = [
   ...["cache_mode", "cache_l1_max", "cache_l2_max", "meta_ttl_ms", "attr_timeout", "entry_timeout"],
   ...["timeo", "local_lock", "consistency", "shared_mmap", "trash_days", "uid", "gid", "max_readahead"],
 ];
-/** Without a comma or backslash, so that a value cannot begin another option. */
+/** A value has no comma or backslash, so that it cannot begin another option. */
 const VALUE_PATTERN = /^[\w.: ]{1,64}$/;
-/** More than there are. */
+/** This limit exceeds the number of options that exist. */
 const OPTIONS_MAX = 64;
 
 /** The values of options that allowedOptions() has returned. @throws ConfigError */

@@ -7,7 +7,7 @@ export class InvalidVolume extends CommandError {
   }
 }
 
-/** Enough to recognize a value. An event's message has at most 1 KiB. */
+/** This length is enough to recognize a value. An event's message has at most 1 KiB. */
 const QUOTED_MAX_CHARACTERS = 100;
 
 /** A user's text for a message. */

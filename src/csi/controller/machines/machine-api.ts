@@ -86,7 +86,7 @@ async function forward(parts: MachineApiParts, machine: string, { about, ...noti
   await Promise.all(pods.slice(0, EVENT_PODS_MAX).map(({ metadata }) => parts.events.record("Pod", metadata, notice, machine)));
 }
 
-/** Those that wait for the volume come first. */
+/** The pods of a machine that use a volume. Those that wait for the volume come first. */
 async function podsOfVolume({ use }: MachineApiParts, machine: string, volume: string): Promise<Pod[]> {
   const pods = (await use.onMachine(machine, volume, (found) => found.length > 0)).map(({ pod }) => pod);
   if (pods.length === 0) throw unusedVolume(machine, volume);

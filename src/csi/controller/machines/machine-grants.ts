@@ -45,7 +45,7 @@ export class MachineGrants {
   /** Counts revoked grants. */
   revoked = 0;
   readonly #parts: MachineGrantsParts;
-  /** By namespace. Its first grant scans it, which the pods of a job would otherwise all do at once. */
+  /** Serializes grants by namespace. A namespace's first grant scans it, which the pods of a job would otherwise all do at once. */
   readonly #queue = new KeyedSerial();
   #prefix: string | null = null;
 
@@ -88,7 +88,10 @@ export class MachineGrants {
     return latest?.isRevoked === false && Date.now() - latest.createdMs > (latest.expiresMs - latest.createdMs) / 3;
   }
 
-  /** It needs no pod or volume, which may be gone. Later grants stay, because a delayed request must not cut off the next mount. */
+  /**
+   * Revokes a machine's grants for a volume. It needs no pod or volume, which may be gone. Later grants stay, because a delayed request
+   * must not cut off the next mount.
+   */
   async release(machine: string, { volume, serial }: MachineRequest<"release">): Promise<void> {
     const label = labelOf(await this.#labelPrefix(), volume, machine);
     await this.#parts.tenant.use(async (session) => {
@@ -151,7 +154,7 @@ function labelOf(prefix: string, volume: string, machine: string): string {
   return `${prefix}${digest(volume, VOLUME_DIGITS)}:${name}`;
 }
 
-/** The same for a volume that does not exist, so a machine learns nothing about others. */
+/** The refusal is the same for a volume that does not exist, so a machine learns nothing about others. */
 export function unusedVolume(machine: string, volume: string): StatusError {
   return new StatusError(Code.permissionDenied, `no pod on machine ${machine} uses volume ${quoted(volume).slice(1, -1)}`);
 }

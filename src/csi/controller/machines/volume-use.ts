@@ -12,16 +12,19 @@ const NAMES_KEPT = 4_096;
 
 export interface Use {
   readonly pod: Pod;
-  /** The PersistentVolume allows it. */
+  /** Whether the PersistentVolume allows writes. */
   readonly isWritable: boolean;
 }
 
-/** Its containers have ended for good, and the kubelet unmounts its volumes. A pod that is being deleted stays until that is done. */
+/**
+ * Whether a pod's containers have ended for good, and the kubelet unmounts its volumes. A pod that is being deleted stays until that is
+ * done.
+ */
 export function hasFinished({ metadata, status }: Pod): boolean {
   return (status?.phase === "Succeeded" || status?.phase === "Failed") && metadata.deletionTimestamp === undefined;
 }
 
-/** `isEphemeral`: the claim was created for this pod. */
+/** The pod's claims. `isEphemeral` says that the claim was created for this pod. */
 function claimsOf({ metadata, spec }: Pod): { name: string; isEphemeral: boolean }[] {
   if (metadata.annotations?.[MIRROR_ANNOTATION] !== undefined) return [];
   return (spec.volumes ?? []).flatMap(({ name, persistentVolumeClaim, ephemeral }) => {
@@ -30,7 +33,7 @@ function claimsOf({ metadata, spec }: Pod): { name: string; isEphemeral: boolean
   });
 }
 
-/** null: of another driver, or one that brings its own grant. */
+/** The volume's handle, or null if it belongs to another driver or has its own grant. */
 function handleOf({ spec: { csi } }: PersistentVolume): string | null {
   return csi?.driver === DRIVER_NAME && csi.nodeStageSecretRef === undefined ? csi.volumeHandle : null;
 }
@@ -46,7 +49,7 @@ function allowsWrites({ spec }: PersistentVolume): boolean {
 
 export class VolumeUse {
   readonly #api: KubernetesApi;
-  /** By handle: the PersistentVolumes that had it. Only a hint, which saves listing them all. */
+  /** The PersistentVolumes that had each handle. This is only a hint, which saves listing them all. */
   readonly #names = new GenerationCache<string, readonly string[]>(NAMES_KEPT);
 
   constructor(api: KubernetesApi) {

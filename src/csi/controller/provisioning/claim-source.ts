@@ -31,7 +31,7 @@ function isVolumeSnapshot({ apiGroup, kind }: DataSource): boolean {
   return apiGroup === SNAPSHOT_GROUP && kind === "VolumeSnapshot";
 }
 
-/** The kind of its source, if that is a custom resource. That resource's populator creates the volume, through a claim of its own. */
+/** The kind of a claim's source, if that is a custom resource. That resource's populator creates the volume, through a claim of its own. */
 export function populatorKindOf(claim: Claim): string | null {
   const source = dataSourceOf(claim);
   return source?.apiGroup && !isVolumeSnapshot(source) ? `${source.kind}.${source.apiGroup}` : null;

@@ -18,9 +18,9 @@ import { CLAIM_FINALIZER, hasFinalizer, noticeStep, type ProvisioningParts, type
 import type { Turn } from "./work-queue.ts";
 
 const STAGE_ANNOTATION = `${DRIVER_NAME}/stage`;
-/** Kubernetes sets it when no existing volume fits, and with WaitForFirstConsumer only once a pod is scheduled. */
+/** Kubernetes sets this annotation when no existing volume fits, and with WaitForFirstConsumer only once a pod is scheduled. */
 const PROVISIONER_ANNOTATION = "volume.kubernetes.io/storage-provisioner";
-/** Deprecated, but it still overrides storageClassName. */
+/** This annotation is deprecated, but it still overrides storageClassName. */
 const CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class";
 
 export function claimStep(claim: Claim): Step | null {
@@ -47,7 +47,7 @@ function noAttributesClass(name: string): string {
   return `VolumeAttributesClass ${quoted(name)}: ${DRIVER_NAME} supports none; use a claim without one, and a StorageClass's parameters`;
 }
 
-/** null: the claim is bound to a volume of another driver, or to none. */
+/** The claim's volume, or null if the claim is bound to a volume of another driver, or to none. */
 async function boundVolumeOf({ api }: ProvisioningParts, { metadata, spec }: Claim): Promise<PersistentVolume | null> {
   const volume = await api.get<PersistentVolume>(pathOf("persistentvolumes", { name: spec.volumeName ?? "" }));
   return volume?.spec.csi?.driver === DRIVER_NAME && volume.spec.claimRef?.uid === metadata.uid ? volume : null;

@@ -6,7 +6,7 @@ import type { Volume } from "../storage/volumes.ts";
 import { writableFirst } from "./access-modes.ts";
 import { PROVISIONED_BY, VOLUME_FINALIZER } from "./step.ts";
 
-/** Only recorded: the node plugin ignores the type. */
+/** This parameter is only recorded: the node plugin ignores the type. */
 export const FS_TYPE_PARAMETER = `${SIDECAR_PREFIX}fstype`;
 
 export function volumeNameOf({ metadata }: Claim): string {

@@ -24,7 +24,7 @@ const CONFLICTS_MAX = 5;
 
 export interface ProvisionerParts extends ProvisioningParts {
   readonly log: Logger;
-  /** For metrics. */
+  /** Runs `work`, and records it in the metrics. */
   measure<T>(operation: string, work: () => Promise<T>): Promise<T>;
 }
 

@@ -20,14 +20,14 @@ export interface ProvisioningParts {
 
 /** The work that an object needs in its present state. */
 export interface Step {
-  /** Its name in the metrics. */
+  /** The step's name in the metrics. */
   readonly operation: string;
-  /** Of the event for an error. */
+  /** The reason in the event that reports an error. */
   readonly failureReason: string;
   run(parts: ProvisioningParts, turn: Turn): Promise<void>;
 }
 
-/** For a state that the driver leaves as it is. It is not repeated until the object changes. */
+/** A step that reports a state that the driver leaves as it is. It is not repeated until the object changes. */
 export function noticeStep(kind: "PersistentVolume" | "PersistentVolumeClaim", about: Metadata, notice: Notice): Step {
   return { operation: "notify", failureReason: notice.reason, run: ({ events }) => events.record(kind, about, notice) };
 }

@@ -3,7 +3,7 @@ import { type Backoff, backoffMs } from "#common/async/backoff.ts";
 import { pause } from "#common/async/pause.ts";
 import { Slots } from "#common/async/slots.ts";
 
-/** As csi-provisioner's. */
+/** The backoff equals csi-provisioner's. */
 const RETRY: Backoff = { firstMs: 1_000, maxMs: 300_000 };
 /** Jobs at once. More would only wait at the API server, and delay the renewal of the Lease. */
 const JOBS_MAX = 8;
@@ -11,7 +11,7 @@ const JOBS_MAX = 8;
 export interface Turn {
   /** Aborted by `interrupt`, and when the queue stops. */
   readonly stop: AbortSignal;
-  /** For a job that will take long: lets another start. */
+  /** Lets another job start. A job that will take long calls it. */
   freeSlot(): void;
 }
 
@@ -19,7 +19,7 @@ export interface Turn {
 export type Job = (turn: Turn) => Promise<boolean>;
 
 interface Entry {
-  /** It was requested after its run had started. */
+  /** Whether the job was requested after its run had started. */
   isDue: boolean;
   run: AbortController;
   retryPause: AbortController;

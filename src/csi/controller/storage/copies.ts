@@ -41,7 +41,7 @@ export interface CopyHooks {
 }
 
 export class Copies {
-  /** Those that run or wait. */
+  /** The number of copies that run or wait. */
   count = 0;
   readonly #tenant: Tenant;
   readonly #formatBytes: (bytes: number) => string;

@@ -35,7 +35,7 @@ export function volumeNameFor(requested: string): string {
   return isUsable && requested !== ALL_NAMESPACES && !VOLUME_ORIGINAL_NAME.test(requested) ? requested : `csi-${digest(requested, 32)}`;
 }
 
-/** `source`: a snapshot's id, or "" for an empty volume. The class's `datasets` and `datasetReaders` are no property of a volume. */
+/** `source` is a snapshot's id, or "" for an empty volume. The class's `datasets` and `datasetReaders` are no property of a volume. */
 function requestDigest(source: string, { inodes, root, fsGroup, stage }: ClassParameters): string {
   return digest(JSON.stringify([source, inodes, root.uid, root.gid, root.mode, fsGroup, stage]), 8);
 }
@@ -44,7 +44,7 @@ export function draftName(volume: string, source: string, parameters: ClassParam
   return `${volume}.csi-${requestDigest(source, parameters)}-${digest(nonce, 6)}`;
 }
 
-/** For a current name: it is a draft of this volume. For an original name: the driver created it as this volume. */
+/** Whether a current name is that of a draft of `volume`. For an original name: whether the driver created the namespace as `volume`. */
 export function isDraftOf(name: string, volume: string): boolean {
   return VOLUME_ORIGINAL_NAME.exec(name)?.groups?.volume === volume;
 }

@@ -64,7 +64,7 @@ export async function namespacesOf({ node, credentials }: Session): Promise<Map<
   return new Map(names.map((ns) => [calledNow(renamed, ns), ns]));
 }
 
-/** For a request about something that another client may have deleted meanwhile. */
+/** Turns "not_found" into null, for a request about something that another client may have deleted meanwhile. */
 export function ignoreNotFound(error: unknown): null {
   if (error instanceof NodeError && error.code === "not_found") return null;
   throw error;
