@@ -40,7 +40,7 @@ export function fuseSettings(config: MountConfig, source: string, opened: Opened
   };
 }
 
-/** Only the host's root may register backing files, and the kernel cannot decrypt them. */
+/** Whether FUSE passthrough can work. Only the host's root may register backing files, and the kernel cannot decrypt them. */
 function canPassThrough({ client: { pool }, settings }: OpenedFilesystem): boolean {
   return (
     process.geteuid?.() === 0 &&

@@ -33,7 +33,9 @@ export interface BlockedMount extends Pick<OpenedFilesystem, "client" | "filesys
   readonly watch: RequestWatch;
 }
 
-/** `uid`: a user who sees only their own calls, and no holder. null: the mount's user or root. */
+/**
+ * Lists the calls that have waited for long. `uid`: a user who sees only their own calls, and no holder. null: the mount's user or root.
+ */
 export async function blockedCalls(mount: BlockedMount, uid: number | null): Promise<BlockedCalls> {
   const all = longCalls(mount.watch, uid);
   const calls = all.slice(0, CALLS_MAX);
@@ -62,7 +64,10 @@ export async function blockedCalls(mount: BlockedMount, uid: number | null): Pro
   return { waitingCalls, omittedCalls };
 }
 
-/** The oldest first. The kernel splits a large read or write into several requests, of which this returns one. */
+/**
+ * The calls that have waited for long, the oldest first. The kernel splits a large read or write into several requests, of which this
+ * returns one.
+ */
 function longCalls({ pending }: RequestWatch, uid: number | null): PendingCall[] {
   const beforeMs = performance.now() - BLOCKED_AFTER_MS;
   const isVisible = ({ origin, pid }: PendingCall): boolean =>
@@ -85,7 +90,7 @@ function pathOf({ origin }: PendingCall, ofInode: string | undefined): string | 
   return `${ofInode.replace(/\/$/, "")}/${pathText(Buffer.from(name, "latin1"))}`;
 }
 
-/** null: the node does not respond. */
+/** Asks the node whom the calls wait for. Returns null if it does not respond. */
 async function askNode({ client: { node, lifecycle }, filesystem }: BlockedMount, inos: readonly number[]): Promise<Causes | null> {
   if (lifecycle.wait.isSilent) return null;
   const namespaces = [...new Set(inos.flatMap((ino) => locate(filesystem, ino)?.volume.name ?? []))];

@@ -20,9 +20,9 @@ import { type ViewedMount, viewOf } from "./mount-view.ts";
 import { userCommands } from "./user-commands.ts";
 
 export interface MountControl {
-  /** null: it could not be opened. */
+  /** The path of the control socket, or null if it could not be opened. */
   readonly socket: string | null;
-  /** `uid`: the user who asks. */
+  /** The mount's report for the user `uid`. */
   report(uid: number): Promise<MountReport>;
   readonly command: CommandHandler;
   /** Frees the ports for another process, and leaves the runtime entry to it. */

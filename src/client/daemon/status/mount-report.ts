@@ -27,7 +27,7 @@ export interface ReportedMount {
   readonly activity: () => MountActivity;
 }
 
-/** `uid`: the user who asks. @throws FsError EACCES */
+/** The mount's report for the user `uid`. @throws FsError EACCES */
 export async function reportOf({ opened, allowOther, stats, activity }: ReportedMount, uid: number): Promise<MountReport> {
   const isAdministrator = uid === 0 || uid === process.getuid?.();
   // The kernel forwards this one request of any user.

@@ -12,7 +12,7 @@ import { forEachConcurrently } from "#common/async/concurrently.ts";
 import type { ReportProgress } from "./command-jobs.ts";
 import type { FindWritable } from "./writable-entries.ts";
 
-/** Hides the node's latency. Each response has about 1 MiB at most. */
+/** Concurrent surveys hide the node's latency. Each response has about 1 MiB at most. */
 const SURVEYS_AT_ONCE = 16;
 
 /** Like stat(2), it needs no permission on the files themselves. */
@@ -28,7 +28,7 @@ export async function physicalSizes(view: UserView, paths: readonly string[]): P
   return sizes;
 }
 
-/** For the file's owner, and for users who may write it. */
+/** Compacts a file. That is allowed for its owner, and for users who may write it. */
 export function compactFile(
   view: UserView,
   volume: Volume,

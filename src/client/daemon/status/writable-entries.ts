@@ -8,7 +8,7 @@ import type { DeletedPath } from "#client/fs/trash/trash-selection.ts";
 const PROOF_BATCH = 1_024;
 
 export interface Directory {
-  /** In the user's view. */
+  /** The directory's path in the user's view. */
   readonly path: Name;
   readonly ino: number;
 }

@@ -8,7 +8,10 @@ import type { BeginResponse, HandedState, HandOverResponse } from "./handover-me
 
 export interface FormerProcess extends FormerClient {
   readonly alive: Pick<BeginResponse, "pid" | "sessionId" | "areImagesVerified" | "grantSerial" | "renewalProof"> | null;
-  /** Valid after handOver(). A crashed process has one if it died before the end of its own live upgrade. */
+  /**
+   * The old session of a live upgrade, or null. It is valid after handOver(). A crashed process has one if it died before the end of its
+   * own live upgrade.
+   */
   readonly formerSession: FormerSession | null;
   /** Pauses the mount until taken() or the exit of this process. */
   handOver(accepts: HandedState[]): Promise<HandOverResponse & { device: number }>;
