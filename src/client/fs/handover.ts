@@ -26,7 +26,7 @@ const FETCH_CONCURRENCY = 64;
 export interface HandedRecord {
   readonly version: number;
   readonly fileId: string;
-  /** As stored (records/inode-record.ts), in base64. */
+  /** The attributes as stored (records/inode-record.ts), in base64. */
   readonly attributes: string;
   readonly counters: Counters | null;
 }
@@ -36,13 +36,13 @@ export interface HandedInode {
   /** Inode documents these three fields. */
   readonly kernelGeneration: number;
   readonly isWriteLost: boolean;
-  /** null: derive it from the link count. */
+  /** Whether the inode is deleted. null: derive it from the link count. */
   readonly isOrphan: boolean | null;
   /** The bounds on the kernel's size of the file, in decimal. Absent before release 0.8.0, and after a crash. */
   readonly kernelSize?: { readonly atLeast: string; readonly atMost: string } | undefined;
   /** Ranges reserved by fallocate(2). */
   readonly reserved: readonly (readonly [start: number, end: number])[];
-  /** null: the node has it. */
+  /** The record of a removed inode, or null if the node has it. */
   readonly record: HandedRecord | null;
 }
 
@@ -52,11 +52,11 @@ export interface HandedFiles {
   readonly nextHandle: HandleId;
   /** The volumes under .kiseki/snapshots. Absent before release 0.3.0. */
   readonly snapshots?: readonly IndexedSnapshot[] | undefined;
-  /** Absent before release 0.4.0. */
+  /** The indexes whose inode numbers the snapshots show. Absent before release 0.4.0. */
   readonly shownIndexes?: readonly ShownIndex[] | undefined;
   /** See Vfs. Absent before release 0.3.0. */
   readonly rootIno?: number | undefined;
-  /** Absent before release 0.3.0, and after a crash. */
+  /** The mount's record of lost changes. Absent before release 0.3.0, and after a crash. */
   readonly losses?: HandedLosses | undefined;
 }
 
@@ -64,7 +64,7 @@ export class FileHandover {
   readonly #volumes: VolumeTable;
   readonly #handles: OpenHandles;
   readonly #losses: Losses;
-  /** null: the previous process did not crash. */
+  /** The files whose writes journal replay has lost, or null if the previous process did not crash. */
   #lostFiles: ReadonlySet<number> | null = null;
 
   constructor(volumes: VolumeTable, handles: OpenHandles, losses: Losses) {

@@ -14,7 +14,7 @@ export type OpenVolume = (ns: string, index: number) => Promise<Volume>;
 export interface MountRootOptions {
   /** The original names of the namespaces to show: a fixed list, or all that the node has. */
   namespaces: () => Promise<readonly string[]>;
-  /** The same, but during an outage the node's last listing, if there is one. */
+  /** The original names of the namespaces to show. During an outage, it uses the node's last listing if there is one. */
   recentNamespaces: () => Promise<readonly string[]>;
   /** A namespace's current name. */
   nameOf: (ns: string) => string;
@@ -28,7 +28,7 @@ const COOKIE_FIRST_NAME = 3;
 export class MountRoot implements SyntheticDirectory {
   readonly parentIno = ROOT_INO;
   readonly #options: MountRootOptions;
-  /** By index. Index 0 is the mount's root itself. */
+  /** The volumes, by index. Index 0 is the mount's root itself. */
   readonly #volumes: (Volume | undefined)[] = [undefined];
   readonly #indexes = new Map<string, number>();
   readonly #opening = new Map<string, Promise<Volume>>();

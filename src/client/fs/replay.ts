@@ -29,7 +29,7 @@ export interface Replayed {
 
 export interface ReplayTools {
   readonly journal: CrashJournal;
-  /** null: there is no such namespace any more. */
+  /** The namespace of this name, or null if it no longer exists. */
   readonly namespaceOf: (name: string) => NamespaceCache | null;
   readonly writer: FileWriter;
   /** The node has lost acknowledged deltas of this namespace, for example in a power failure. */
@@ -99,7 +99,7 @@ async function untilAccepted({ stop, log }: ReplayTools, request: () => Promise<
   }
 }
 
-/** Without `isResumed`, the node has forgotten which deltas it applied. */
+/** Finds out whether a delta was applied. Without `isResumed`, the node has forgotten which deltas it applied. */
 async function resolveOutcome({ shard, journal }: NamespaceCache, delta: PastDelta, isResumed: boolean): Promise<void> {
   if (delta.outcome !== "unknown") return;
   // Without the session, writes are not repeated: they may have been applied and overwritten since.
@@ -167,7 +167,7 @@ async function restoreFiles(
       await writer.restore(namespace, inode, file);
     } catch (error) {
       if (error instanceof CorruptionError) lost.push(namespace.mountIno(file.number));
-      // It was deleted.
+      // The file was deleted.
       else if (!isStale(error)) throw error;
     }
   }

@@ -18,7 +18,7 @@ const NAME_MAX_BYTES = 255;
 const STATFS_TIMEOUT_MS = 2_000;
 /** The timeout while disconnected: find(1) also calls statfs, and needs only the filesystem type. */
 const STATFS_DISCONNECTED_MS = 20;
-/** For a mount without any namespace. */
+/** The result for a mount without any namespace. */
 const STATFS_EMPTY: StatFs = {
   blockSize: STATFS_BLOCK_BYTES,
   totalBlocks: 0,

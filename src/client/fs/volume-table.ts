@@ -27,9 +27,9 @@ export interface WriteGate {
 
 export class VolumeTable {
   gate: WriteGate = { refusal: null, closeWaitsForNode: false };
-  /** null: the mount has one volume, whose root is the mount's root. */
+  /** The root that lists namespaces. null: the mount has one volume, whose root is the mount's root. */
   readonly root: MountRoot | null;
-  /** null: the mount has no .kiseki/snapshots. */
+  /** The directories of .kiseki/snapshots, or null if the mount has none. */
   readonly snapshots: SnapshotDirectories | null;
   readonly #volumes: readonly Volume[];
 
@@ -44,12 +44,12 @@ export class VolumeTable {
     return this.root?.volumes ?? this.#volumes;
   }
 
-  /** The same, and those under .kiseki/snapshots. */
+  /** The mounted volumes that were opened so far, and those under .kiseki/snapshots. */
   get all(): readonly Volume[] {
     return [...this.mounted, ...(this.snapshots?.volumes ?? [])];
   }
 
-  /** In index order. */
+  /** The mount's namespaces, in index order. */
   get namespaces(): readonly string[] {
     return this.root?.order ?? this.#volumes.map(({ name }) => name);
   }

@@ -13,7 +13,10 @@ import { RETENTION_XATTR } from "./trash/recorded-retention.ts";
 import type { Volume } from "./volume.ts";
 import type { VolumeTable } from "./volume-table.ts";
 
-/** Shared, because creating an Error takes 9 us and the kernel queries capabilities before each exec and each file's first write. */
+/**
+ * This error is shared, because creating an Error takes 9 us and the kernel queries capabilities before each exec and each file's first
+ * write.
+ */
 const NO_XATTR = new FsError("ENODATA");
 
 export async function setxattr(

@@ -21,7 +21,7 @@ export async function checkCounters(tools: CheckTools, inodes: SeenInodes): Prom
   });
 }
 
-/** null: the directory is gone. */
+/** A directory's counters, or null if the directory is gone. */
 async function countersOf({ calls, shard }: CheckTools, ino: number): Promise<Counters | null> {
   const { response } = await calls.call("inode", { ns: shard.name, ino, want: { lease: false, region0MaxBytes: 0 } });
   if (response.inode.attr === null) return null;

@@ -126,7 +126,7 @@ function reportFaults(
   }
 }
 
-/** `isOpen`: it was deleted, and a mount has it open. */
+/** Checks an inode's link count and names. `isOpen`: the inode was deleted, and a mount has it open. */
 async function checkLinks(tools: CheckTools, number: number, seen: SeenInode, isOpen: boolean): Promise<void> {
   const { version, isReadable, type, nlink, names, foundSum } = seen;
   if (!isReadable || (names === 0 && isOpen)) return;

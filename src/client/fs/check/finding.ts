@@ -18,6 +18,6 @@ export interface Finding {
   /** The affected inode. For an entry, its directory. */
   readonly inode: number;
   readonly what: string;
-  /** Absent if it cannot be repaired. Resolves to false if the records have changed meanwhile. */
+  /** Repairs the problem, and is absent if that is impossible. Resolves to false if the records have changed meanwhile. */
   readonly repair?: () => Promise<boolean>;
 }

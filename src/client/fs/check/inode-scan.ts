@@ -16,7 +16,7 @@ export interface InodeFaults {
   readonly corruptions: readonly string[];
   /** The bytes that its extents cover, if all were read and the attributes disagree. */
   readonly allocated: number | null;
-  /** It has records, but no attributes. */
+  /** Whether the inode has records, but no attributes. */
   readonly isLeftover: boolean;
 }
 
@@ -24,7 +24,7 @@ export class InodeScan {
   readonly number: number;
   /** Version of the attributes' record; 0: there is none. */
   version = 0;
-  /** null: missing or corrupt. */
+  /** The inode's attributes, or null if they are missing or corrupt. */
   attributes: InodeAttributes | null = null;
   readonly #keys: NamespaceKeys;
   readonly #corruptions: string[] = [];
@@ -38,7 +38,7 @@ export class InodeScan {
     this.number = number;
   }
 
-  /** In key order: the attributes come first. */
+  /** Checks the inode's next record. Records must arrive in key order, so the attributes come first. */
   add({ key, record }: KeyedRecord): void {
     if (isAttrKey(key)) {
       this.version = record.version;
@@ -89,7 +89,7 @@ export class InodeScan {
     }
   }
 
-  /** null: no faults. */
+  /** Ends the scan. Returns the inode's faults, or null if it has none. */
   end(): InodeFaults | null {
     const { attributes } = this;
     const corruptions = [...this.#corruptions];

@@ -17,7 +17,7 @@ export function putAttributes(tools: CheckTools, number: number, version: number
   return commit(tools, { checks: [{ kind: "version", key: inodeKey(number), version }], puts: [inodePut(number, attributes)] });
 }
 
-/** `version` 0: it has no attributes. */
+/** Deletes an inode's records. `version` 0: the inode has no attributes. */
 export function dropInode(tools: CheckTools, number: number, version: number): Promise<boolean> {
   const key = inodeKey(number);
   return commit(tools, {

@@ -2,18 +2,18 @@
 import { type FileId, sumHashes } from "#client/crypto/file-id.ts";
 
 export interface SeenInode {
-  /** The version of its attribute record. */
+  /** The version of the inode's attribute record. */
   readonly version: number;
-  /** null: the attributes are corrupt, and no entry has supplied the id yet. */
+  /** The inode's file id. null: the attributes are corrupt, and no entry has supplied the id yet. */
   fileId: FileId | null;
   readonly isReadable: boolean;
   readonly type: number;
   readonly nlink: number;
   readonly nameSum: string;
-  /** The number of entries found for it, and the sum of their hashes. */
+  /** The number of entries found for the inode, and the sum of their hashes. */
   names: number;
   foundSum: string;
-  /** For a directory: the entries and subdirectories found in it. */
+  /** The entries and subdirectories that were found in a directory. */
   entries: number;
   subdirectories: number;
 }

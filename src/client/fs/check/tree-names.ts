@@ -12,7 +12,7 @@ import type { SeenInodes } from "./seen-inode.ts";
 
 interface Place {
   readonly parent: number;
-  /** null if it is corrupt. */
+  /** The entry's name, or null if it is corrupt. */
   readonly name: Name | null;
 }
 

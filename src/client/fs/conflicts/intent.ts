@@ -34,17 +34,17 @@ export interface AddedName {
 export class InodeIntent {
   readonly number: number;
   readonly origin: Origin | null;
-  /** Every change of it in the batch is an O_APPEND write. */
+  /** Whether every change of the inode in the batch is an O_APPEND write. */
   readonly isOnlyAppended: boolean;
   isCreated = false;
   isDeleted = false;
-  /** The version of its attributes on which the batch was built; null: the batch does not check it. */
+  /** The version of the inode's attributes on which the batch was built; null: the batch does not check it. */
   version: number | null = null;
-  /** null: the batch does not write them. */
+  /** The attributes that the batch writes, or null if it writes none. */
   attributes: InodeAttributes | null = null;
   readonly regions = emptyChange();
   readonly xattrs = emptyChange();
-  /** The record that keeps it while it is open and has no name. */
+  /** The record that keeps the inode while it is open and has no name. */
   orphanPut: PlainPut | null = null;
   readonly added: AddedName[] = [];
   readonly removed: RemovedName[] = [];
@@ -65,7 +65,7 @@ export class InodeIntent {
     return !isEmpty(this.regions) || (base !== undefined && isOtherContent(base, this.attributes));
   }
 
-  /** It is a regular file that applications can still reach by name. */
+  /** Whether the inode is a regular file that applications can still reach by name. */
   get isNamedFile(): boolean {
     const { attributes } = this;
     return attributes !== null && (attributes.mode & FileType.MASK) === FileType.REGULAR && attributes.nlink > 0;
@@ -93,7 +93,7 @@ function isEmpty({ puts, deletes, deletePrefixes }: FullChange): boolean {
   return puts.length + deletes.length + deletePrefixes.length === 0;
 }
 
-/** `real`: the node's version for a provisional one. */
+/** Decodes a batch. `real` returns the node's version for a provisional one. */
 export function intentOf(batch: Batch, real: (version: number) => number): Intent {
   const { checks, puts = [], deletes = [], deletePrefixes = [], bumps = [] } = batch.change.toChange();
   const inodes = new Map<number, InodeIntent>();

@@ -22,7 +22,7 @@ export interface MergedAppend {
   readonly attributes: Partial<InodeAttributes>;
 }
 
-/** null: the appends cannot be moved. */
+/** Moves a batch's appends to the file's current end. Returns null if they cannot be moved. */
 export async function mergeAppend(
   inode: InodeIntent,
   stored: StoredInode,

@@ -11,7 +11,7 @@ const SET_ID = 0o6000;
 
 type Field = keyof InodeAttributes;
 
-/** Merged as a group: our set-id bit must not be combined with another mount's new owner. */
+/** These fields are merged as a group: our set-id bit must not be combined with another mount's new owner. */
 const ACCESS: readonly Field[] = ["mode", "uid", "gid", "flags"];
 /** An ACL, its summary and the mode together decide the access, so they are merged as a group too. */
 const ACCESS_WITH_ACL: readonly Field[] = [...ACCESS, "xattrSum", "rdev"];
@@ -27,7 +27,7 @@ export interface MergedAttributes {
   readonly hasConflict: boolean;
 }
 
-/** null: unknown, as in the journal of an earlier release. */
+/** The attributes on which the batch was built. null: unknown, as in the journal of an earlier release. */
 function baseOf(inode: InodeIntent, stored: StoredInode): InodeAttributes | null {
   return inode.version === stored.version ? stored.attributes : (inode.origin?.attributes ?? null);
 }
@@ -72,7 +72,7 @@ export function mergeAttributes(inode: InodeIntent, stored: StoredInode, takesCo
   const take = (fields: readonly Field[]): void => {
     for (const field of fields) Object.assign(attributes, { [field]: ours[field] });
   };
-  /** False: both sides changed the fields, and disagree. */
+  /** Merges a group of fields. Returns false if both sides changed them, and disagree. */
   const merge = (fields: readonly Field[]): boolean => {
     if (!differ(base, ours, fields)) return true;
     if (!differ(base, theirs, fields)) take(fields);

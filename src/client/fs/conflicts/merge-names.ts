@@ -46,7 +46,7 @@ export class NameMerge {
   readonly cancelled = new Set<number>();
   /** Inodes that another mount has deleted or protected. */
   readonly unavailable = new Set<number>();
-  /** "done": the node already has this entry. null: the name is taken, or its directory is gone. */
+  /** The slot of each added name. "done": the node already has this entry. null: the name is taken, or its directory is gone. */
   readonly slots = new Map<AddedName, Slot | "done" | null>();
   readonly removals = new Map<RemovedName, Removal>();
   /** Checks that keep a moved directory out of its own subtree. */
@@ -70,7 +70,7 @@ export class NameMerge {
     return this.merged.get(dir) ?? this.#mergedBefore.get(dir) ?? dir;
   }
 
-  /** `excluded`: inodes that must not be changed. */
+  /** Decides which name changes apply. `excluded`: inodes that must not be changed. */
   async decide(excluded: ReadonlySet<number>): Promise<void> {
     for (const number of excluded) this.cancelled.add(number);
     const inodes = [...this.#intent.inodes.values()];
@@ -200,7 +200,7 @@ export class NameMerge {
         at = own[1].dir.number;
         continue;
       }
-      // It goes to the recovered directory.
+      // A new directory without a slot goes to the recovered directory.
       if (inode?.isCreated === true) return true;
       const stored = await this.#view.inode(at);
       if (stored === null) return false;

@@ -65,7 +65,7 @@ export class NamespaceRebaser implements BatchRebaser {
     namespace.leases.recall(numbers).catch(() => undefined);
   }
 
-  /** By inode number. The journal has them both in a live mount and during replay. */
+  /** The buffered writes, by inode number. The journal has them both in a live mount and during replay. */
   #bufferedWrites(): Map<number, readonly BufferedWrite[]> {
     const files = this.#tools.journal?.read().get(this.#namespace.shard.name)?.bufferedFiles() ?? [];
     return new Map(Array.from(files, ({ number, writes }) => [number, writes]));
@@ -118,7 +118,7 @@ export class NamespaceRebaser implements BatchRebaser {
   }
 
   #discardBuffers(inode: Inode): void {
-    // It was reopened meanwhile, which has discarded them.
+    // The file was reopened meanwhile, which has discarded its buffered writes.
     if (!inode.isWriteLost) return;
     this.#tools.writer.discard(inode);
     inode.fenceIfOpen();

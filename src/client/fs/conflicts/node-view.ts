@@ -46,7 +46,7 @@ export class NodeView {
     return this.#records.get(byteText(key)) ?? null;
   }
 
-  /** null: it does not exist, or is corrupt. */
+  /** The inode as the node has it, or null if it does not exist or is corrupt. */
   async inode(number: number): Promise<StoredInode | null> {
     const key = inodeKey(number);
     const record = await this.record(key);
@@ -65,14 +65,14 @@ export class NodeView {
     return unlessCorrupt(() => decodeDentry(this.#open(key, record, parent.fileId)).name);
   }
 
-  /** null: it is corrupt. */
+  /** A file's region as the node has it, or null if its record is corrupt. */
   async region(file: FileRef, region: number): Promise<{ map: StoredMap; generation: number } | null> {
     const key = regionKey(file.number, region);
     const record = await this.record(key);
     return record === null ? { map: new ExtentMap(), generation: 0 } : this.openRegion(file, key, record);
   }
 
-  /** null: it is corrupt. */
+  /** Decrypts a region record. Returns null if it is corrupt. */
   openRegion(file: FileRef, key: Uint8Array, record: StoredRecord): { map: StoredMap; generation: number } | null {
     return unlessCorrupt(() => decodeRegion(this.#open(key, record, file.fileId), this.keys.namespace));
   }

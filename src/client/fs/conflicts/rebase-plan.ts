@@ -42,7 +42,7 @@ export interface PlanTools {
   /** Inodes that the delta must not touch. */
   readonly excluded: Set<number>;
   readonly mergedBefore: ReadonlyMap<number, number>;
-  /** False if the batch may have been applied: an append must not land twice. */
+  /** Whether appends may be moved to the file's end. False if the batch may have been applied: an append must not land twice. */
   readonly mayAppend: boolean;
 }
 
@@ -70,7 +70,7 @@ export class RebasePlan {
     return this.#names.merged;
   }
 
-  /** null: the node has already applied the batch, and forgot that with the session. */
+  /** Builds the delta. Returns null if the node has already applied the batch, and forgot that with the session. */
   async build(): Promise<Change | null> {
     const { view } = this.#tools;
     const inodes = [...this.#intent.inodes.values()];

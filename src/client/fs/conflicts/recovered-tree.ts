@@ -38,7 +38,7 @@ interface Owner {
 }
 
 interface Directory extends FileRef {
-  /** Relative to the namespace's root, with a trailing slash. */
+  /** The directory's path, relative to the namespace's root, with a trailing slash. */
   readonly path: Name;
 }
 
@@ -54,10 +54,10 @@ export interface RecoveredTreeTools {
   readonly chunks: BatchChunks;
 }
 
-/** One for each attempt to rebase a batch. */
+/** The tree of recovered files. There is one for each attempt to rebase a batch. */
 export class RecoveredTree {
   readonly #tools: RecoveredTreeTools;
-  /** Unique, so that the entries below it belong to this batch alone. */
+  /** The name of the batch's directory. It is unique, so that the entries below it belong to this batch alone. */
   readonly #event: Name;
   readonly #directories = new Map<string, Directory>();
   readonly #taken = new Set<string>();

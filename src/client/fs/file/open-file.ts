@@ -6,10 +6,10 @@ import { writesLostError } from "../write/flush.ts";
 
 export interface OpenFile extends LockHandle {
   readonly inode: Inode;
-  /** O_DIRECT: bypasses the client's caches. */
+  /** Whether the file was opened with O_DIRECT, which bypasses the client's caches. */
   readonly isDirect: boolean;
   readonly isWritable: boolean;
-  /** O_RDWR: a shared mapping of it can dirty pages. */
+  /** Whether the file was opened with O_RDWR, so that a shared mapping of it can dirty pages. */
   readonly isMappable: boolean;
   readonly pattern: AccessPattern;
   /** The file lost writes while this was open, and has been reopened since: see Inode.isWriteLost. */

@@ -96,7 +96,7 @@ test(
   TIMEOUT_MS,
 );
 
-/** Too long to be stored inline. */
+/** Content that is too long to be stored inline. */
 const START = "S".repeat(MIB / 2);
 
 /** Reads the file in one request. `meanwhile` runs while that read waits for a chunk. Returns the text after START. */

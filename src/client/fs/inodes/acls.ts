@@ -21,13 +21,13 @@ import { allowedAfterOwnerChange } from "./owner-change.ts";
 
 const SET_GID = 0o2000;
 
-/** Sends no request. False: it has none. */
+/** Whether the inode may have this ACL. Sends no request. */
 export function mayHaveAcl({ stored }: Inode, name: Name): boolean {
   if (stored.xattrSum === "") return false;
   return isDevice(stored.mode) || (aclSummaryOf(stored) & (name === ACCESS_ACL ? AclSummary.HAS_ACCESS : AclSummary.HAS_DEFAULT)) !== 0;
 }
 
-/** null: the inode has none. @throws FsError EIO: it is corrupt */
+/** Loads an ACL, or returns null if the inode has none. @throws FsError EIO: it is corrupt */
 export async function loadAcl(namespace: NamespaceCache, inode: Inode, name: Name): Promise<Acl | null> {
   if (!mayHaveAcl(inode, name)) return null;
   try {

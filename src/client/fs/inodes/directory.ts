@@ -37,11 +37,11 @@ export class Directory {
   missCount = 0;
   /** How often all entries were dropped or expired. */
   resets = 0;
-  /** How often its files were opened for reading. */
+  /** How often the directory's files were opened for reading. */
   readOpenCount = 0;
-  /** It was or is being prefetched, and has not been used yet. */
+  /** Whether the directory was or is being prefetched, and has not been used yet. */
   isPrefetched = false;
-  /** It has had too many entries for a lookup to list it. */
+  /** Whether the directory has had too many entries for a lookup to list it. */
   wasLarge = false;
   /** ../prefetch/large-directories.ts follows the directory, and would lose its listed names if the inode were evicted. */
   isFollowed = false;
@@ -60,7 +60,7 @@ export class Directory {
   #baseBumps = 0;
   #ownBumps = 0;
   #seenBumps = 0;
-  /** null: no change of this mount has ever had to wait for that of another. */
+  /** The contention with other mounts for this directory. null: no change of this mount has ever had to wait for that of another. */
   contention: DirectoryContention | null = null;
 
   constructor(memory: DirectoryMemory) {

@@ -50,7 +50,7 @@ export class DirtyState {
     this.#pending = rest;
   }
 
-  /** After a truncate, a discard or a replay, which supersede all earlier changes. */
+  /** Replaces the pending attributes after a truncate, a discard or a replay, which supersede all earlier changes. */
   resetPending(pending: PendingAttributes | null): void {
     this.#pending = pending;
   }

@@ -30,30 +30,30 @@ export function requireMaySetFlags(inode: Inode, caller: Caller, flags: number):
   if (!isRoot && (caller.uid !== inode.uid || ((inode.stored.flags ^ flags) & PRIVILEGED_FLAGS) !== 0)) throw new FsError("EPERM");
 }
 
-/** setattr. An append-only inode only allows setting its times to now. @throws FsError EPERM */
+/** Checks a setattr against the flags. An append-only inode only allows setting its times to now. @throws FsError EPERM */
 export function requireMaySetAttributes(inode: Inode, change: SetAttr): void {
   refuse(inode, InodeFlag.IMMUTABLE);
   const isTouch = Object.entries(change).every(([field, value]) => (field === "atime" || field === "mtime") && value === "now");
   if (!isTouch) refuse(inode, InodeFlag.APPEND);
 }
 
-/** Changing extended attributes, or adding or removing a link. @throws FsError EPERM */
+/** Checks that the flags allow changing extended attributes, or adding or removing a link. @throws FsError EPERM */
 export function requireMayChange(inode: Inode): void {
   refuse(inode, InodeFlag.IMMUTABLE | InodeFlag.APPEND);
 }
 
-/** Adding an entry to a directory. @throws FsError EPERM */
+/** Checks that the flags allow adding an entry to a directory. @throws FsError EPERM */
 export function requireMayAdd(dir: Inode): void {
   refuse(dir, InodeFlag.IMMUTABLE);
 }
 
-/** Removing the entry of `inode` from a directory. @throws FsError EPERM */
+/** Checks that the flags allow removing the entry of `inode` from a directory. @throws FsError EPERM */
 export function requireMayRemove(dir: Inode, inode: Inode): void {
   requireMayChange(dir);
   requireMayChange(inode);
 }
 
-/** open(2). @throws FsError EPERM */
+/** Checks an open(2) against the flags. @throws FsError EPERM */
 export function requireMayOpen(inode: Inode, flags: number): void {
   const writes = (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY || (flags & OpenFlag.O_TRUNC) !== 0;
   if (!writes) return;
@@ -61,7 +61,7 @@ export function requireMayOpen(inode: Inode, flags: number): void {
   if ((flags & OpenFlag.O_APPEND) === 0 || (flags & OpenFlag.O_TRUNC) !== 0) refuse(inode, InodeFlag.APPEND);
 }
 
-/** A write through a descriptor, which may be older than the flags. @throws FsError EPERM */
+/** Checks a write through a descriptor, which may be older than the flags. @throws FsError EPERM */
 export function requireMayWrite(inode: Inode, append: boolean): void {
   if (inode.stored.flags !== 0) refuse(inode, append ? InodeFlag.IMMUTABLE : PRIVILEGED_FLAGS);
 }

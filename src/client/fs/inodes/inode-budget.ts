@@ -8,7 +8,7 @@ import { MIB } from "#common/protocol/limits.ts";
 import type { Inode } from "./inode.ts";
 
 const LIMITS = {
-  /** Some 1 KiB each. */
+  /** Cached inodes, about 1 KiB each. */
   inodes: 65_536,
   /** Cached entries of directories, about 150 bytes each. */
   entries: 262_144,

@@ -3,7 +3,7 @@
  * evicted before their use. Each miss then costs one lookup instead of a listing.
  */
 
-/** As many as a mount caches inodes. */
+/** The most credit: as many entries as a mount caches inodes. */
 const CREDIT_MAX_ENTRIES = 65_536;
 /** Listings continue for as long as half of their entries are used. */
 const ENTRIES_FOR_HIT = 2;

@@ -1,7 +1,7 @@
 /** Tracks the waits of calls and logs the long ones, so that a job which hangs shows what it waits for. */
 import type { Logger } from "#common/log.ts";
 
-/** Longer than a failover, or the expiry of a dead mount's leases. */
+/** A wait is logged after this time, which is longer than a failover, or the expiry of a dead mount's leases. */
 const LONG_MS = 10_000;
 /** Each cause is logged once in this time: all ranks of a job tend to wait together. */
 const QUIET_MS = 60_000;

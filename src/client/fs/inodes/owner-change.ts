@@ -19,7 +19,7 @@ type Ownership = Pick<InodeAttributes, "mode" | "uid" | "gid">;
 
 /** Another mount's recent changes of one inode's owner or group. */
 export interface OwnerChange {
-  /** null: unknown, so any user may be a former owner. */
+  /** The recent former owners. null: unknown, so any user may be a former owner. */
   readonly formerUids: ReadonlySet<number> | null;
   readonly untilMs: number;
 }
@@ -30,7 +30,10 @@ export function noteOwnerChange(earlier: OwnerChange | null, formerUid: number):
   return { formerUids: recent === null ? null : new Set(recent).add(formerUid), untilMs: nowMs + REMEMBERED_MS };
 }
 
-/** For a directory that serves the requests of a merged one. The kernel may have checked them against the merged directory's owner. */
+/**
+ * The owner change of a directory that serves the requests of a merged one. The kernel may have checked them against the merged directory's
+ * owner.
+ */
 export function unknownOwnerChange(): OwnerChange {
   return { formerUids: null, untilMs: performance.now() + REMEMBERED_MS };
 }
@@ -45,7 +48,7 @@ export function pendingAfterOwnerChange(pending: PendingAttributes, before: Owne
   return kept;
 }
 
-/** The same before another mount's chmod. A write's clearing of set-id bits is none. */
+/** Buffered attributes, ordered before another mount's chmod. A write's clearing of set-id bits does not count as a chmod. */
 export function pendingAfterModeChange(pending: PendingAttributes, before: Ownership, after: Ownership): PendingAttributes {
   const { mode, ...rest } = pending;
   // This mount's own commit can be fetched before its response arrives, and a late write must still clear the bits.
@@ -69,7 +72,10 @@ export function allowedAfterOwnerChange(inode: Ownership & { ownerChange: OwnerC
   return { ...change, mode: mode & ~SET_GID };
 }
 
-/** Such a change is not buffered: after a restart of the mount process it would be replayed without these checks. */
+/**
+ * Whether the change sets a set-id bit. Such a change is not buffered: after a restart of the mount process it would be replayed without
+ * these checks.
+ */
 export function setsSetId({ mode = 0 }: SetAttr): boolean {
   return (mode & SET_ID) !== 0;
 }

@@ -12,12 +12,12 @@ export interface RecordCell extends StampedCell {
   unreadCount: number;
 }
 
-/** It repeats the fields of `shared`, which saves each read a CPU cache miss. */
+/** The place of a file's region 0 in L1. It repeats the fields of `shared`, which saves each read a CPU cache miss. */
 export interface RegionPlace extends StampedCell {
   readonly shared: RecordCell;
   readonly start: number;
   readonly end: number;
-  /** Of the file's content when the record was fetched. */
+  /** The generation of the file's content when the record was fetched. */
   readonly generation: number;
   /** The record is the file's whole content, and matches its attributes. */
   readonly isWholeFile: boolean;

@@ -7,7 +7,9 @@ import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache
 import { isStale } from "../posix/errno.ts";
 import type { Inode } from "./inode.ts";
 
-/** For all namespaces, some 1 KiB each; up to twice as many are held. The users of an older one get ESTALE. */
+/**
+ * The removed inodes that are kept for all namespaces, some 1 KiB each; up to twice as many are held. The users of an older one get ESTALE.
+ */
 const REMOVED_KEPT = new SharedCapacity(4_096);
 
 export class RemovedInodes {
@@ -21,7 +23,7 @@ export class RemovedInodes {
     this.#inodes.set(inode.number, inode);
   }
 
-  /** For the catch clause of a fetch: the removed inode instead of ESTALE. */
+  /** Returns the removed inode instead of ESTALE. Call it in the catch clause of a fetch. */
   instead(number: number, error: unknown): Inode {
     const inode = this.#inodes.get(number);
     if (inode === undefined || !isStale(error)) throw error;

@@ -40,7 +40,7 @@ export const EntryKind = {
   BASED: 11,
 } as const;
 
-/** In place of the sequence number of a batch that was rebased. */
+/** The placeholder for the sequence number of a batch that was rebased. */
 export const SEQ_REBASED = -1;
 
 export const WRITE_HEAD_BYTES = 48;
@@ -56,7 +56,7 @@ export interface WriteEntry {
   readonly isAppended: boolean;
   readonly request: number;
   readonly time: Timestamp;
-  /** null: unchanged. */
+  /** The file's mode after the write, or null if it is unchanged. */
   readonly mode: number | null;
 }
 
@@ -93,10 +93,10 @@ export function decodeWrite(payload: Uint8Array): { namespace: number; write: Wr
   };
 }
 
-/** Large enough for the largest buffered change, with its chunk. */
+/** A buffer that is large enough for the largest buffered change, with its chunk. */
 const scratch = new Uint8Array(1_280 * 1024);
 
-/** The next call overwrites the result. */
+/** Encodes an entry. The next call overwrites the result. */
 export function encodeMessage(message: unknown[]): Uint8Array {
   return packInto(scratch, message);
 }

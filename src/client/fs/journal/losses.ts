@@ -1,7 +1,7 @@
 /** A mount's record of acknowledged changes that it could not apply, for fsync, status and umount. It survives the death of the mount process. */
 import { FsError } from "../posix/errno.ts";
 
-/** Relative to the root of a namespace. */
+/** The directory of recovered files, relative to the root of a namespace. */
 export const RECOVERED_PATH = ".kiseki/recovered";
 /** Unreported inodes that survive a restart. Beyond that, only the fsync of the mount's root reports a loss. */
 const KEPT_INODES_MAX = 1_020;
@@ -51,7 +51,7 @@ export class Losses {
     };
   }
 
-  /** For a handover. The next process passes it to `add`. */
+  /** The state for a handover. The next process passes it to `add`. */
   describe(): HandedLosses {
     return { ...this.counts, inos: [...this.#unreported.keys()] };
   }
@@ -79,12 +79,12 @@ export class Losses {
     this.saved = this.saved.then(() => saving);
   }
 
-  /** For fsync of a file or directory. @throws FsError EIO, once after a loss */
+  /** Reports a loss to the fsync of a file or directory. @throws FsError EIO, once after a loss */
   report(ino: number): void {
     if (this.#forget(ino)) throw lossError(`inode ${ino}`);
   }
 
-  /** For fsync of the mount's root, which stands for the whole mount. @throws FsError EIO, once after a loss */
+  /** Reports any loss to the fsync of the mount's root, which stands for the whole mount. @throws FsError EIO, once after a loss */
   reportAll(rootIno: number): void {
     this.#forget(rootIno);
     if (!this.counts.isUnreported) return;

@@ -25,7 +25,7 @@ import {
   type WriteEntry,
 } from "./entries.ts";
 
-/** `unknown`: it was in flight, or queued. */
+/** The outcome of a delta. `unknown`: it was in flight, or queued. */
 export type Outcome = "applied" | "refused" | "unknown";
 
 /** The delta of a call that had no reply yet. */
@@ -39,13 +39,13 @@ export interface PastDelta {
 /** Acknowledged changes that form one delta. */
 export interface PastBatch {
   readonly version: number;
-  /** The position of its first entry. */
+  /** The position of the batch's first entry. */
   readonly position: number;
   readonly changes: Change[];
   readonly origins: [number, Origin][];
   /** Chunks that the changes reference, and that may not be uploaded. */
   readonly chunks: ChunkEntry[];
-  /** null: it was not sent. */
+  /** The id of the batch's delta, or null if it was not sent. */
   id: number | null;
   /** The outcome of the rebase that the delta `id` commits; null if that delta is the batch itself. */
   rebase: RebaseOutcome | null;
@@ -71,16 +71,16 @@ export interface BufferedWrite {
 /** A file's buffered writes in order, and its pending attributes. */
 export interface BufferedFile {
   readonly number: number;
-  /** The position of the oldest entry that it needs. */
+  /** The position of the oldest entry that the file needs. */
   readonly position: number;
   readonly writes: readonly BufferedWrite[];
   readonly pending: PendingAttributes;
-  /** The state under its first write, then others that this mount has seen or tried to commit. */
+  /** The state under the file's first write, then others that this mount has seen or tried to commit. */
   readonly bases: readonly WriteBase[];
 }
 
 export class PastNamespace {
-  /** In order. */
+  /** The deltas by id, in the order of the journal. */
   readonly deltas = new Map<number, PastDelta>();
   readonly batches = new Map<number, PastBatch>();
   /** Real versions of provisional ones. */

@@ -26,7 +26,10 @@ export class KernelListings {
   readonly #keptMs: number;
   /** The state that was listed last. */
   readonly #listings = new WeakMap<Inode, Listing>();
-  /** null: the handle does not cache. A handle of the mount's previous process is absent, and may cache any state. */
+  /**
+   * The state that each handle caches. null: the handle does not cache. A handle of the mount's previous process is absent, and may cache
+   * any state.
+   */
   readonly #handles = new WeakMap<DirectoryHandle, Listing | null>();
   /** Directories of which the kernel may have a listing; null: unknown. */
   #cached: Set<number> | null = new Set();
@@ -41,7 +44,10 @@ export class KernelListings {
     this.#cached = null;
   }
 
-  /** For a new handle. A state is cached from its second listing on, so a single tree walk or a changing directory costs nothing. */
+  /**
+   * Decides whether a new handle uses the kernel's cache. A state is cached from its second listing on, so a single tree walk or a changing
+   * directory costs nothing.
+   */
   opened(handle: DirectoryHandle): MaybePromise<ListingCache> {
     const { inode, volume } = handle;
     const listing = this.#listings.get(inode);

@@ -23,7 +23,7 @@ export interface InodeDetails {
   readonly copyOf?: { readonly attributes: InodeAttributes; readonly xattrs: ReadonlyMap<Name, Uint8Array> };
 }
 
-/** Its link count is 0 until named() is called. */
+/** An inode that is about to be created. Its link count is 0 until named() is called. */
 export class NewInode {
   readonly number: number;
   readonly time: Timestamp;
@@ -31,7 +31,7 @@ export class NewInode {
   readonly attributes: InodeAttributes;
   #xattrs = NO_XATTRS;
 
-  /** `defaultAcl`: that of `dir`, which replaces the caller's umask. */
+  /** `defaultAcl`: the default ACL of `dir`, which replaces the caller's umask. */
   constructor(number: number, caller: Caller, dir: Inode, defaultAcl: Acl | null, mode: number, details: InodeDetails) {
     const { sec, nsec: exactNsec } = now();
     // The birth time has microseconds, and must equal the other times.
@@ -78,7 +78,7 @@ export class NewInode {
     return this.attributes.fileId;
   }
 
-  /** `nameSum`: the hash of its name. */
+  /** Gives the inode its first link. `nameSum` is the hash of its name. */
   named(nameSum: string): void {
     this.attributes.nlink = 1;
     this.attributes.nameSum = nameSum;
@@ -90,13 +90,13 @@ export class NewInode {
     return puts;
   }
 
-  /** For a delta that failed because the number is in use. Returns the error to throw. */
+  /** Handles a delta that failed because the number is in use. Returns the error to throw. */
   rejectNumber(namespace: NamespaceCache): Error {
     namespace.forgetNumbers();
     return namespace.shard.rejectResponse(this.number, "the node has granted its number twice");
   }
 
-  /** Caches it, after the delta `version` has stored its records. */
+  /** Caches the inode, after the delta `version` has stored its records. */
   adopt(namespace: NamespaceCache, version: number, leased: boolean): Inode {
     const isDirectory = this.type === FileType.DIRECTORY;
     const counters = isDirectory ? { links: 0, entries: 0, mtimeSec: 0, mtimeNsec: 0, bumps: 0 } : null;

@@ -61,7 +61,7 @@ export class Retry {
     return inode;
   }
 
-  /** False: the file is gone. */
+  /** Pins a file if it needs that. Returns false if the file is gone. */
   async #pin(inode: Inode, pins: Pins): Promise<boolean> {
     // A lost write is reported until the last close, which a pin would postpone.
     if (!inode.isRegular || inode.isCorrupt || inode.isWriteLost || this.#pinsLeft === 0) return true;
@@ -112,7 +112,7 @@ export class RetriedCalls {
     this.#retries.delete(pid);
   }
 
-  /** undefined: the thread is not repeating a call. */
+  /** The thread's second attempt, or undefined if it is not repeating a call. */
   of(pid: number): Retry | undefined {
     const retry = this.#retries.get(pid);
     if (retry === undefined || performance.now() < retry.untilMs) return retry;

@@ -285,7 +285,7 @@ export class Tree {
       if (result.ok) {
         this.#entries.entriesChanged([dir], result.counters);
         dir.directory.apply(name, null);
-        // It stays cached, because it may be open or a working directory.
+        // The directory stays cached, because it may be open or a working directory.
         inode.markOrphan();
         return inode;
       }

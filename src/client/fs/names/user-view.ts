@@ -29,7 +29,7 @@ export function isAtOrBelow(path: Name, top: Name): boolean {
 export class UserView {
   readonly namespace: NamespaceCache;
   readonly top: Inode;
-  /** Its groups are known only until its request has a reply, so a command that spans several requests replaces it. */
+  /** The user's identity. Its groups are known only until its request has a reply, so a command that spans several requests replaces it. */
   caller: Caller;
   readonly #users: MountUsers;
   /** The inode numbers of searchable directories, by path. null: there is no such directory. */
@@ -67,7 +67,7 @@ export class UserView {
     return path === "" || (await this.#search(splitPath(path)[0])) !== "denied";
   }
 
-  /** null: it does not exist. @throws FsError EACCES */
+  /** The inode at a path, or null if it does not exist. @throws FsError EACCES */
   async find(path: Name): Promise<Inode | null> {
     if (path === "") return this.top;
     const [parent, name] = splitPath(path);

@@ -15,7 +15,10 @@ const WRITE = 0o2;
 
 /** The lookups of a call's second attempt. */
 export interface SecondLookups {
-  /** undefined: the kernel has not looked this name up again. */
+  /**
+   * The result of the second lookup of a name, which is null if the name was absent. undefined: the kernel has not looked this name up
+   * again.
+   */
   found(directory: Attr, name: Name): Attr | null | undefined;
 }
 

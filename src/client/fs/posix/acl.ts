@@ -63,7 +63,7 @@ export function isMinimal(acl: Acl): boolean {
   return !has(acl, Tag.MASK);
 }
 
-/** For the three entries that the mode holds: the position of their bits. */
+/** The position in the mode of the bits of each of the three entries that it holds. */
 function modeShifts(acl: Acl): ReadonlyMap<number, number> {
   return new Map([
     [Tag.OWNER, 6],

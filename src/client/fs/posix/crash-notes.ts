@@ -8,7 +8,7 @@ import type { HandleId } from "./vfs.ts";
 /** The state of an open file or directory, apart from its inode. */
 export interface NotedHandle {
   readonly id: HandleId;
-  /** 0: the mount's own root. */
+  /** The inode number, or 0 for the mount's own root. */
   readonly ino: number;
   readonly kind: "file" | "folder" | "root";
   readonly isWritable: boolean;
@@ -36,7 +36,7 @@ export interface NotedLocks {
 }
 
 export interface CrashNotes {
-  /** `index`: inode numbers depend on it. */
+  /** Notes a namespace with its index, on which inode numbers depend. */
   namespaceOpened(name: string, index: number): void;
   opened(handle: NotedHandle): void;
   closed(id: HandleId): void;

@@ -57,7 +57,7 @@ export interface AttributesView {
 
 /** A filesystem whose files other mounts can resize has these calls. */
 export interface SharedVfs extends Vfs {
-  /** null: it is not a cached regular file. */
+  /** The kernel's state of an inode, or null if that is not a cached regular file. */
   kernelView?(ino: number): KernelView | null;
   /**
    * Resolves when the cached size is exact. Until the event loop's next turn, no other mount can then finish an extension of the file

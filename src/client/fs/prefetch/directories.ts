@@ -14,7 +14,7 @@ import type { SiblingPrefetch } from "./siblings.ts";
 
 export class DirectoryPrefetch {
   readonly #siblings: SiblingPrefetch;
-  /** By the parent of the walked directories, with Directory.resets at the walk's start. */
+  /** The walks, by the parent of the walked directories, with Directory.resets at the walk's start. */
   readonly #walks = new WeakMap<Directory, { readonly walk: DirectoryWalk; readonly resets: number }>();
   /**
    * Directories whose files may be prefetched with their listing. Each directory in which a file is read earns two. A walk that reads (tar,

@@ -8,7 +8,7 @@ export type Positions = { readonly listing: number } & Partial<Record<SortOrder,
 /** Misses that follow each other closely in one order. */
 export interface Run {
   readonly order: keyof Positions;
-  /** 1: ascending; -1: descending; 0: not known yet. */
+  /** The run's direction. 1: ascending; -1: descending; 0: not known yet. */
   direction: number;
   /** The position of the last miss. */
   at: number;
@@ -19,7 +19,7 @@ export interface Run {
 }
 
 export class EntryRuns {
-  /** The most recently continued first. */
+  /** The runs, the most recently continued first. */
   #runs: Run[] = [];
 
   /** Records a miss. Returns the run that it continues, if entries are to be fetched ahead. */

@@ -20,7 +20,7 @@ import { LIMITS } from "./limits.ts";
 import { ListedNames, type SortedNames } from "./listed-names.ts";
 
 export class LargeDirectoryPrefetch {
-  /** The least recently used first. */
+  /** The followed directories, the least recently used first. */
   readonly #directories = new Map<Inode, LargeDirectory>();
   #idleTimer: Timer | undefined;
 

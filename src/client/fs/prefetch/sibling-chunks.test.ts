@@ -7,7 +7,7 @@ import { chunkSource } from "../records/composition.ts";
 import { PrefetchBudget } from "./budget.ts";
 import { SiblingChunks } from "./sibling-chunks.ts";
 
-/** Two cells each. L1 holds 256 of them. */
+/** Each file takes two cells. L1 holds 256 files. */
 const FILE_BYTES = 110_000;
 const L1_BYTES = 32 * MIB;
 

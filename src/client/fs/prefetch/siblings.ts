@@ -23,9 +23,9 @@ const EXTENTS_BYTES = 512;
 
 /** A pass through a directory, which prefetches each file at most once. */
 interface Pass {
-  /** Directory.resets when it began. */
+  /** Directory.resets when the pass began. */
   readonly resets: number;
-  /** null: the pass is complete. */
+  /** The inode numbers that the pass has yet to visit, or null if it is complete. */
   numbers: Iterator<number, undefined> | null;
   /** Files that a read has fetched before the pass reached them. */
   readonly read: Set<number>;
@@ -101,7 +101,7 @@ export class SiblingPrefetch {
     return this.#nextFiles(namespace, pass, LIMITS.siblings.filesByMiss[pass.missCount++] ?? FILES_MAX);
   }
 
-  /** null: the directory is not listed, or its files need no round trip. */
+  /** The pass through a directory, or null if it is not listed, or its files need no round trip. */
   #passOf(namespace: NamespaceCache, dir: Inode): Pass | null {
     const directory = dir.cachedDirectory;
     if (directory === null || !directory.isComplete || namespace.isStaged(dir)) return null;

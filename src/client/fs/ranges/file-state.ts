@@ -30,7 +30,7 @@ interface Parts {
   writes: "ordered" | "unannounced" | "doubted" | "late";
 }
 
-/** For each part that changes: its next value, or that for each previous value that changes. */
+/** An event's effect. For each part that changes: its next value, or that for each previous value that changes. */
 type Transition = { readonly [P in keyof Parts]?: Parts[P] | Partial<Record<Parts[P], Parts[P]>> };
 
 const TRANSITIONS = {
@@ -45,7 +45,7 @@ const TRANSITIONS = {
   /** The node reports changes only to holders of ranges. */
   firstRangeGranted: { view: "outdated" },
   rangeGranted: { view: { current: "partial" } },
-  /** By a request that began after all of the events above. */
+  /** The inode was fetched by a request that began after all events that outdate the view. */
   fetched: { view: "current" },
 
   /** All earlier writes are flushed or discarded. */
@@ -85,7 +85,7 @@ export class FileState implements Readonly<Parts> {
     return this.#lease === "private" || this.#lease === "whole";
   }
 
-  /** For writes that are doubted or late: the stored state when they were last known to be the newest. Otherwise null. */
+  /** The stored state when doubted or late writes were last known to be the newest. null if the writes are neither. */
   get base(): WriteBase | null {
     return this.#writes === "doubted" || this.#writes === "late" ? this.#base : null;
   }

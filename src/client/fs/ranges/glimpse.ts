@@ -58,7 +58,7 @@ export class Glimpses {
     this.#session = session;
   }
 
-  /** Also fetches the inode. null: the node is too old. @throws FsError */
+  /** Returns the attributes with other mounts' buffered changes, and also fetches the inode. null: the node is too old. @throws FsError */
   take(inode: Inode): Promise<Attr | null> {
     return this.#runs.join(inode, () => this.#take(inode));
   }

@@ -16,7 +16,7 @@ function requestsFor(writes: readonly Write[], page = 4_096): ByteRange[][] {
   });
 }
 
-/** As the kernel splits a write. */
+/** Splits a write as the kernel does. */
 function partsOf(rank: number, start: number, bytes: number, page = 4_096): Write[] {
   const [split, end] = [Math.min(Math.ceil(start / page) * page, start + bytes), start + bytes];
   return [

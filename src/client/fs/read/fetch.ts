@@ -24,7 +24,7 @@ export interface BlockWant {
 }
 
 export interface FetchMode {
-  /** O_DIRECT: it bypasses the mount's caches. */
+  /** Whether the fetch bypasses the mount's caches (O_DIRECT). */
   readonly isDirect: boolean;
   /** See ChunkTransfer.get. */
   readonly isStream: boolean;
@@ -33,7 +33,7 @@ export interface FetchMode {
 /** A chunk that only this mount's memory has. */
 export interface UnsentContent {
   readonly source: ChunkSource;
-  /** Resolves when the owner holds it. @throws FsError */
+  /** Resolves when the owner holds the chunk. @throws FsError */
   hold(): Promise<unknown>;
 }
 
@@ -52,7 +52,7 @@ interface Fetch extends Run {
 /** Blocks that stay in their cells until release(). */
 export class PinnedBlocks {
   readonly #arena: BlockArena;
-  /** By the chunk's key, then by block. The arrays have holes. */
+  /** The pinned cells, by the chunk's key, then by block. The arrays have holes. */
   readonly #cells = new Map<string, number[]>();
   readonly #pinned: number[] = [];
 
@@ -104,7 +104,7 @@ export class BlockFetcher {
   readonly tiers: TieredReads;
   /** The running fetches whose blocks L1 will keep, by the chunk's key in L1. A chunk has few at a time. */
   readonly #fetches = new Map<string, Fetch[]>();
-  /** 1: the cell was prefetched, and no reader has used it yet. */
+  /** A flag for each cell: 1 if it was prefetched, and no reader has used it yet. */
   readonly #isPrefetched: Uint8Array;
   #expiryTimer: ReturnType<typeof setTimeout> | null = null;
 

@@ -50,7 +50,7 @@ export async function requireNewer(namespace: NamespaceCache, inode: Inode, vers
 /** Fetches the inode, and tells whether it has changed since `version`. */
 export async function hasChanged(namespace: NamespaceCache, inode: Inode, version: number): Promise<boolean> {
   await namespace.fetch(inode.number);
-  // That may have joined a request which was sent before the change.
+  // The first fetch may have joined a request which was sent before the change.
   if (inode.version === version) await namespace.fetch(inode.number);
   return inode.version !== version;
 }

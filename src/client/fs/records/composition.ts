@@ -164,7 +164,10 @@ function decodeFirst(bytes: Uint8Array, namespace: string): { map: StoredMap; ge
   return { map, generation: generationOf(bytes), length: inlineAt + inline };
 }
 
-/** These two read single bytes. A view of a small array would first move it out of the JavaScript heap, which takes longer than decoding. */
+/**
+ * This function and generationOf() read single bytes. A view of a small array would first move it out of the JavaScript heap, which takes
+ * longer than decoding.
+ */
 function u32At(bytes: Uint8Array, at: number): number {
   const low = (bytes[at] as number) | ((bytes[at + 1] as number) << 8);
   return (low | ((bytes[at + 2] as number) << 16) | ((bytes[at + 3] as number) << 24)) >>> 0;

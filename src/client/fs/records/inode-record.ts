@@ -67,7 +67,7 @@ export interface InodeAttributes {
   parent: number;
   /** Increases with every change of content. The kernel's pages are valid while it is unchanged. */
   generation: number;
-  /** For a directory: the bump count when mtime was last set explicitly. Later bumps override that mtime. */
+  /** A directory's bump count when mtime was last set explicitly. Later bumps override that mtime. */
   mtimeBumps: number;
   /** The XOR of the hashes of the inode's names (client/crypto/name-hash.ts, 16 bytes); NO_NAMES for the root. */
   nameSum: string;

@@ -4,7 +4,7 @@ import type { InodeAttributes } from "./inode-record.ts";
 
 /** Locally changed attributes, which the next flush commits. */
 export interface PendingAttributes {
-  /** Set by writes: the file is at least this long. */
+  /** The least size that the buffered writes give the file. */
   size?: Offset;
   mode?: number;
   uid?: number;
@@ -14,7 +14,7 @@ export interface PendingAttributes {
   ctime?: Timestamp;
 }
 
-/** Whether it has more than the size and times that writes leave. */
+/** Whether a change has more than the size and times that writes leave. */
 export function setsAttributes(pending: PendingAttributes | null): boolean {
   const { mode, uid, gid, atime, mtime, ctime } = pending ?? {};
   return (mode ?? uid ?? gid ?? atime) !== undefined || mtime?.sec !== ctime?.sec || mtime?.nsec !== ctime?.nsec;
@@ -25,7 +25,10 @@ export function areTimesOvertaken({ mtime, ctime }: PendingAttributes, stored: I
   return mtime !== undefined && mtime === ctime && isLater(stored.ctimeSec, stored.ctimeNsec, mtime.sec, mtime.nsec);
 }
 
-/** For overtaken writes: the later times stay, plus a nanosecond, so that a snapshot's times still show that the writes have arrived. */
+/**
+ * The pending attributes of overtaken writes. The later times stay, plus a nanosecond, so that a snapshot's times still show that the
+ * writes have arrived.
+ */
 export function withLaterTimes(pending: PendingAttributes, stored: InodeAttributes): PendingAttributes {
   const { mtimeSec, mtimeNsec, ctimeSec, ctimeNsec } = stored;
   const next = (sec: number, nsec: number): Timestamp => (nsec + 1 < 1e9 ? { sec, nsec: nsec + 1 } : { sec: sec + 1, nsec: 0 });

@@ -16,7 +16,7 @@ function isDirectory(mode: number): boolean {
   return (mode & FileType.MASK) === FileType.DIRECTORY;
 }
 
-/** 0: unknown. */
+/** The birth time in microseconds since the epoch, or 0 if it is unknown. */
 export function birthUsOf({ mode, target, mtimeBumps }: InodeAttributes): number {
   return isDirectory(mode) ? Number(target) || 0 : mtimeBumps;
 }
@@ -26,7 +26,7 @@ export function setBirthUs(attributes: InodeAttributes, birthUs: number): void {
   else attributes.mtimeBumps = birthUs;
 }
 
-/** 0: the inode has no ACL, or is a device. */
+/** The ACL summary, or 0 if the inode has no ACL, or is a device. */
 export function aclSummaryOf({ mode, rdev }: Pick<InodeAttributes, "mode" | "rdev">): number {
   return isDevice(mode) ? 0 : rdev;
 }

@@ -8,7 +8,7 @@
 import { createHash, type Hash } from "node:crypto";
 import type { Name } from "../posix/vfs.ts";
 
-/** A page with more is split. Each page keeps a hash state, and a change encodes one page. */
+/** A page with more entries is split. Each page keeps a hash state, and a change encodes one page. */
 const PAGE_ENTRIES_MAX = 64;
 const PAGE_BYTES_MAX = 64 * 1024;
 /** Larger values are hashed in place. Smaller ones are copied, which costs less than a call. */
@@ -23,12 +23,12 @@ interface Page {
   readonly parts: readonly Uint8Array[];
 }
 
-/** One character for each byte; "" for no attributes. */
+/** The checksum, with one character for each byte; "" for no attributes. */
 export function xattrSum(xattrs: ReadonlyMap<Name, Uint8Array>): string {
   return XattrDigest.of(xattrs).sum;
 }
 
-/** Immutable. */
+/** An immutable digest of an inode's extended attributes. */
 export class XattrDigest {
   readonly #pages: readonly Page[];
   /** The hash state before each page, as far as it is known. */
@@ -48,7 +48,7 @@ export class XattrDigest {
     return new XattrDigest(pagesOf(entries), [], listBytes);
   }
 
-  /** `value` null: without the attribute. */
+  /** A new digest in which the attribute has this value, or is absent if `value` is null. */
   with(name: Name, value: Uint8Array | null): XattrDigest {
     const index = Math.max(
       0,

@@ -118,7 +118,7 @@ export async function rewriteInode(tools: RewriteTools, number: number): Promise
   }
 }
 
-/** null: the inode is gone. */
+/** Fetches and decrypts an inode's attributes. Returns null if the inode is gone. */
 async function openAttributes({ calls, keys }: RewriteTools, number: number): Promise<OpenedAttributes | null> {
   const key = inodeKey(number);
   const { response } = await calls.call("get", { ns: keys.namespace, keys: [key] });

@@ -53,7 +53,7 @@ export class NameRewriter {
     for (let left = entries; left.length > 0; ) {
       const result = await commitMoved(this.#tools, { checks: left.map(({ check }) => check), puts: left.map(({ put }) => put) });
       if (result?.ok !== false) return;
-      // These were changed or removed meanwhile. The next pass retries them.
+      // The entries whose checks failed were changed or removed meanwhile. The next pass retries them.
       const failed = new Set(result.failed);
       left = left.filter(({ put, check }) => {
         if (failed.has(check)) this.#tools.skipped.set(inodeOfKey(put.key), "busy");

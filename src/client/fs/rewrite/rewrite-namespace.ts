@@ -59,7 +59,7 @@ async function rewriteInodes(tools: RewriteTools, onInode: () => void): Promise<
   if (failures.length > 0) throw failures[0];
 }
 
-/** null: the attributes can't be read. */
+/** The file id in an attribute record, or null if that can't be read. */
 function fileIdOf({ record }: KeyedRecord): FileId | null {
   try {
     return carriedFileId(record.value);

@@ -15,7 +15,7 @@ const costOf = ({ ref }: ChunkSource): number => sealedChunkBytes(ref.bytes);
 export class RewriteStep implements Disposable {
   readonly #tools: RewriteTools;
   #loan: Loan | null = null;
-  /** By the key of their originals. */
+  /** The copied chunks, by the key of their originals. */
   readonly #copies = new Map<string, ChunkSource>();
 
   constructor(tools: RewriteTools) {

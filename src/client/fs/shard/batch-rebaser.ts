@@ -18,7 +18,10 @@ export interface RebaseLink {
 }
 
 export interface BatchRebaser {
-  /** `refusal`: the node's error; null: a check failed. @throws FsError: no part of the batch can ever be stored */
+  /**
+   * Rebases a refused batch. `refusal`: the node's error; null: a check failed.
+   * @throws FsError: no part of the batch can ever be stored
+   */
   rebase(batch: Batch, refusal: unknown, link: RebaseLink): Promise<RebaseOutcome>;
   /** The batch has left the queue. */
   rebased(batch: Batch, outcome: RebaseOutcome): void;

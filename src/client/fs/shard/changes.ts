@@ -86,17 +86,17 @@ function formerLinkOf(change: Change, key: Uint8Array): number {
 /** One record of a batch. */
 interface BufferedRecord {
   readonly key: Uint8Array;
-  /** Its precondition. */
+  /** The record's precondition, or null if it has none. */
   check: Check | null;
-  /** null: unchanged. */
+  /** The batch's action on the record, or null if it stays unchanged. */
   action: PlainPut | "delete" | null;
-  /** For a directory entry that existed before the batch: the inode that it referred to. */
+  /** The inode that a directory entry referred to before the batch, or 0 if the record is no such entry. */
   formerLink: number;
 }
 
 /** A batch's changes to one inode: its own records, and a directory's entries. */
 interface BufferedInode {
-  /** By nameOf their keys. */
+  /** The inode's records, by nameOf their keys. */
   readonly records: Map<string, BufferedRecord>;
   /** Key prefixes whose records from before the batch are deleted. */
   gone: Uint8Array[];
@@ -125,11 +125,11 @@ export class BufferedChange {
   readonly #inodes = new Map<number, BufferedInode>();
   readonly #leases = new Set<number>();
   readonly #onlyAppended = new Set<number>();
-  /** Inodes that it has touched. */
+  /** Inodes that the batch has touched. */
   readonly numbers = new Set<number>();
-  /** The plaintext size of the records that it puts. */
+  /** The plaintext size of the records that the batch puts. */
   bytes = 0;
-  /** The number of items in its commit. */
+  /** The number of items in the batch's commit. */
   items = 0;
 
   /** The batch's action on a record; undefined: none. */
@@ -141,7 +141,7 @@ export class BufferedChange {
     return action !== null || isGone(inode, key) ? "deleted" : undefined;
   }
 
-  /** The keys with this prefix that it puts. */
+  /** The keys with this prefix that the batch puts. */
   *putsBelow(prefix: Uint8Array): Generator<Uint8Array> {
     for (const { key, action } of this.#inodes.get(inodeOfKey(prefix))?.records.values() ?? NONE)
       if (isPut(action) && startsWith(key, prefix)) yield key;
@@ -173,7 +173,7 @@ export class BufferedChange {
     return this.#onlyAppended.has(number);
   }
 
-  /** The directory entries that it removes or replaces, each with its former inode. */
+  /** The directory entries that the batch removes or replaces, each with its former inode. */
   *formerLinks(): Generator<[key: Uint8Array, number: number]> {
     for (const { records } of this.#inodes.values())
       for (const { key, action, formerLink } of records.values()) if (formerLink !== 0 && action !== null) yield [key, formerLink];

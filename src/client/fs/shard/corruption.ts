@@ -24,7 +24,7 @@ const PRIVATE_DIRECTORY = 0o700;
 
 /** Facts about an inode with corrupt attributes, taken from its directory entry or an earlier response. */
 export interface KnownOfInode {
-  /** S_IFMT. */
+  /** The file type: the S_IFMT part of the mode. */
   readonly type: number;
   /** The inode number of its parent directory. */
   readonly parent: number;

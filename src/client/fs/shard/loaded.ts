@@ -30,7 +30,7 @@ export interface LoadedInode {
   counters: Counters | null;
   region0: StoredRegion | null;
   leased: boolean;
-  /** For the placeholder of a corrupt entry: the inode to delete with it, whose own attributes confirm that this is its only name. */
+  /** The inode to delete with the placeholder of a corrupt entry. Its own attributes confirm that this is its only name. */
   deletedWithEntry?: { readonly number: number; readonly version: number } | null;
 }
 

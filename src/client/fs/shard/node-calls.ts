@@ -26,7 +26,7 @@ export interface NodeCalls {
   watchSession?(): () => boolean;
   /** Reports an invalid response, which is counted and closes the connection. */
   rejectResponse?(what: string): void;
-  /** Absent or undefined: this client cannot stage. */
+  /** A namespace's staged datasets. Absent or undefined: this client cannot stage. */
   staged?(namespace: string): StagedTree | undefined;
 }
 

@@ -8,11 +8,11 @@ const PATH_MAX_BYTES = 4_096;
 
 export interface Origin {
   readonly attributes: InodeAttributes;
-  /** The directory in which it was last seen; 0: unknown. */
+  /** The directory in which the inode was last seen; 0: unknown. */
   readonly parent: number;
   /** The root, or else the topmost inode whose name the mount does not know. */
   readonly anchor: number;
-  /** Relative to the anchor. */
+  /** The inode's path, relative to the anchor. */
   readonly path: Name;
 }
 

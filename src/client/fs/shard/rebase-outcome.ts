@@ -10,7 +10,7 @@ export interface RebaseOutcome {
   readonly kept: readonly number[];
   /** Files whose content on the node is not the batch's. */
   readonly dropped: readonly number[];
-  /** Some of those, each with its copy under .kiseki/recovered. */
+  /** Some of the dropped files, each with its copy under .kiseki/recovered. */
   readonly copies: readonly (readonly [number, number])[];
   /** Files and directories whose next fsync fails. */
   readonly affected: readonly number[];

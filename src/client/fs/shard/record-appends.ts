@@ -34,14 +34,14 @@ export interface ChainPut {
   readonly put: Put;
   /** Additional checks for the delta. */
   readonly checks: Check[];
-  /** To be called when the node has applied it. Otherwise the next commit sends the whole record. */
+  /** Call it when the node has applied the put. Otherwise the next commit sends the whole record. */
   applied(version: number): void;
 }
 
 export class RecordAppends {
   readonly shared = new SharedRegions();
   readonly #keys: NamespaceKeys;
-  /** By inode number; null: forgotten. */
+  /** The chain of each file, by inode number. null: the chain is forgotten. */
   readonly #chains = new GenerationCache<number, Chain | null>(CHAINS_KEPT);
 
   constructor(keys: NamespaceKeys) {

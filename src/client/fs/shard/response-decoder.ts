@@ -37,7 +37,7 @@ export class ResponseDecoder {
     this.#shard = shard;
   }
 
-  /** null: there is no such inode. `known` supplies placeholders for corrupt attributes. */
+  /** Decrypts an inode. Returns null if there is no such inode. `known` supplies placeholders for corrupt attributes. */
   inode(bundle: InodeBundle, askedAt: number, known: KnownOfInode): LoadedInode | null {
     const { ino, attr, counters, region0 } = bundle;
     if (attr === null) return null;
@@ -118,7 +118,7 @@ export class ResponseDecoder {
     return region;
   }
 
-  /** null: the record is corrupt. A caller that needs it fetches it separately and gets the error. */
+  /** Decrypts a region. Returns null if the record is corrupt. A caller that needs it fetches it separately and gets the error. */
   regionOrNull(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion | null {
     if (record === null) return { version: 0, generation: 0, map: new ExtentMap() };
     const opened = this.#shard.corruption.attempt(key, () =>

@@ -7,7 +7,7 @@ import { APPENDED_RECORD_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts
 import type { KnownRegion, Put } from "#common/protocol/messages.ts";
 import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 
-/** For all namespaces, at up to 64 KiB each. Up to twice as many are held. */
+/** The records that are kept for all namespaces, at up to 64 KiB each. Up to twice as many are held. */
 const FILES_KEPT = new SharedCapacity(128);
 const NOTHING: Uint8Array = new Uint8Array();
 

@@ -14,7 +14,7 @@ const WANT = { lease: false, region0MaxBytes: 0 };
 export interface Identity {
   readonly number: number;
   readonly fileId: FileId;
-  /** S_IFMT. */
+  /** The file type: the S_IFMT part of the mode. */
   readonly type: number;
 }
 
@@ -22,7 +22,7 @@ export interface TreeEntry extends Identity {
   readonly name: Name;
   /** The position in its directory, which is the same in every snapshot. */
   readonly cookie: number;
-  /** null: they are corrupt or missing. */
+  /** The entry's attributes, or null if they are corrupt or missing. */
   readonly attributes: InodeAttributes | null;
 }
 
@@ -33,7 +33,7 @@ function entryOf({ dentry: { name, cookie, number, fileId, type }, inode }: Load
 /** All methods throw FsError. */
 export class ComparedTree {
   readonly shard: ShardClient;
-  /** null: the path does not exist. */
+  /** The entry at the compared path, or null if the path does not exist. */
   top: TreeEntry | null = null;
   /** The directory of the trash, which is no part of the tree. */
   #reserved: number | null = null;
@@ -58,7 +58,7 @@ export class ComparedTree {
     return tree;
   }
 
-  /** In the order of their cookies. */
+  /** A directory's entries, in the order of their cookies. */
   async *entries(directory: Identity | null): AsyncGenerator<TreeEntry, undefined> {
     if (directory === null) return;
     for (let after: Uint8Array = new Uint8Array(0), hasMore = true; hasMore; ) {
@@ -68,7 +68,7 @@ export class ComparedTree {
     }
   }
 
-  /** null: this namespace or snapshot lacks the inode, or its attributes are corrupt. */
+  /** An inode's attributes. null: this namespace or snapshot lacks the inode, or its attributes are corrupt. */
   async attributesOf(inode: Identity): Promise<InodeAttributes | null> {
     const attributes = await this.#attributes(inode.number);
     return attributes?.fileId === inode.fileId ? attributes : null;

@@ -20,13 +20,13 @@ const TASKS_MAX = 16;
 
 export interface PathChange {
   readonly change: "added" | "changed" | "deleted" | "renamed";
-  /** Relative to the compared path, which is "". A deleted entry has its former path. */
+  /** The entry's path, relative to the compared path, which is "". A deleted entry has its former path. */
   readonly path: Name;
   /** The former path of a renamed entry. */
   readonly from?: Name;
-  /** S_IFMT. */
+  /** The file type: the S_IFMT part of the mode. */
   readonly type: number;
-  /** Of a changed or renamed entry. */
+  /** The fields that differ in a changed or renamed entry. */
   readonly fields: readonly ChangedField[];
 }
 

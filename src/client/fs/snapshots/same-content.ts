@@ -12,7 +12,7 @@ import type { ShardClient } from "../shard/shard-client.ts";
 const REGIONS_PER_RESPONSE = 256;
 
 export interface StoredFile {
-  /** Of the live namespace, or of one of its snapshots. */
+  /** The shard of the live namespace, or of one of its snapshots. */
   readonly shard: ShardClient;
   readonly number: number;
   readonly attributes: InodeAttributes;
@@ -21,7 +21,10 @@ export interface StoredFile {
 /** The attributes are outdated, or the node has withheld a record. */
 class MismatchedRegion extends Error {}
 
-/** False also if a record is corrupt, or a file changes meanwhile. @throws FsError */
+/**
+ * Whether the records prove that two files have the same content. False also if a record is corrupt, or a file changes meanwhile.
+ * @throws FsError
+ */
 export async function hasSameContent(a: StoredFile, b: StoredFile): Promise<boolean> {
   if (a.attributes.size !== b.attributes.size) return false;
   if (a.attributes.size === 0) return true;

@@ -36,7 +36,10 @@ export type IndexedSnapshot = readonly [index: number, address: string];
 export type ShownIndex = readonly [index: number, shown: number];
 
 export interface SnapshotSource {
-  /** During an outage it falls back to `known`, or waits if that is null. With `name`, the result may omit all other snapshots. */
+  /**
+   * Lists a namespace's snapshots. During an outage it falls back to `known`, or waits if that is null. With `name`, the result may omit
+   * all other snapshots.
+   */
   list(ns: string, known: readonly SnapshotInfo[] | null, name?: Name): Promise<readonly SnapshotInfo[]>;
   open(address: string, index: number, shown: number): Volume;
 }
@@ -44,15 +47,15 @@ export interface SnapshotSource {
 export class SnapshotDirectories {
   readonly #source: SnapshotSource;
   readonly #live: () => readonly Volume[];
-  /** By index. */
+  /** The volumes of snapshots, by index. */
   readonly #volumes = new Map<number, Volume>();
   /** See ShownIndex. */
   readonly #shown = new Map<number, number>();
-  /** The reverse, for the latest snapshot that shows an index. */
+  /** The index of the latest snapshot that shows each index: the reverse of `#shown`. */
   readonly #shownBy = new Map<number, number>();
   /** The last listing of each live volume. */
   readonly #listed = new Map<Volume, readonly SnapshotInfo[]>();
-  /** The least recently used first. */
+  /** The snapshots whose metadata is cached, the least recently used first. */
   #cached: Volume[] = [];
 
   constructor(source: SnapshotSource, live: () => readonly Volume[]) {
@@ -64,7 +67,7 @@ export class SnapshotDirectories {
     return [...this.#volumes.values()];
   }
 
-  /** For the mount's next process. */
+  /** The snapshots' indexes, for the mount's next process. */
   describe(): { snapshots: IndexedSnapshot[]; shownIndexes: ShownIndex[] } {
     return { snapshots: Array.from(this.#volumes, ([index, { name }]) => [index, name]), shownIndexes: [...this.#shown] };
   }
@@ -87,7 +90,7 @@ export class SnapshotDirectories {
     return withIndexFrom(this.#shown, ino);
   }
 
-  /** The reverse. */
+  /** The inode for which applications see this number. */
   inoOfShown(ino: number): number {
     return withIndexFrom(this.#shownBy, ino);
   }
@@ -118,7 +121,7 @@ export class SnapshotDirectories {
     return hasSnapshots ? await attrOf(live, isOuter ? outerIno(live) : innerIno(live)) : null;
   }
 
-  /** null: no synthetic directory has this number. */
+  /** The synthetic directory with this number, or null if there is none. */
   synthetic(ino: number): SyntheticDirectory | null {
     const live = this.#live().find((volume) => outerIno(volume) === ino || innerIno(volume) === ino);
     if (live === undefined) return null;

@@ -9,7 +9,7 @@ import type { Offset } from "../posix/vfs.ts";
 
 /** Upper bounds on the node space that dirty data needs. */
 export interface OwedSizes {
-  /** Per 64 KiB block. */
+  /** The space for each 64 KiB block. */
   readonly blockBytes: number;
   /** A fixed overhead, reserved once while there is any reservation. */
   readonly onceBytes: number;

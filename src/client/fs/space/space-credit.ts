@@ -10,7 +10,7 @@ import type { ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
 import { toFsError } from "../shard/node-calls.ts";
 
-/** Requested beyond the need. At 500 MiB/s that is four requests a second, each with 250 ms for its response. */
+/** The credit that is requested beyond the need. At 500 MiB/s that is four requests a second, each with 250 ms for its response. */
 const PORTION_BYTES = 256 * MIB;
 /** After a smaller grant nothing is requested ahead: the node is nearly full, and each request would return less. */
 const AHEAD_MIN_BYTES = 32 * MIB;

@@ -7,10 +7,13 @@ import { POLICY_RANGES } from "#common/protocol/model/policy.ts";
 import { loadXattrs, setXattr } from "../inodes/attributes.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 
-/** Days, in decimal. It is not listed, so that no copy of the root takes it along or removes it. Root can change it by its name. */
+/**
+ * The extended attribute with the retention in days, as a decimal. It is not listed, so that no copy of the root takes it along or removes
+ * it. Root can change it by its name.
+ */
 export const RETENTION_XATTR = "trusted.kiseki.trash_days";
 
-/** 0: there is none. @throws FsError */
+/** The recorded retention in days, or 0 if there is none. @throws FsError */
 export async function recordedRetention(namespace: NamespaceCache): Promise<number> {
   const { found } = await loadXattrs(namespace, await namespace.get(ROOT_INO));
   const days = Number.parseInt(new TextDecoder().decode(found.get(RETENTION_XATTR)), 10);

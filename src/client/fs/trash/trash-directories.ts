@@ -68,7 +68,7 @@ export async function daysOf(namespace: NamespaceCache): Promise<Dentry[]> {
   return trash === null ? [] : (await subdirectoriesOf(namespace, trash)).filter(({ name }) => DAY_PATTERN.test(name));
 }
 
-/** null: this entry of a day is not a group. */
+/** A day's entry as a group, or null if it is none. */
 export function asGroup(dentry: Dentry): Group | null {
   const days = dentry.type === FileType.DIRECTORY ? retentionOf(dentry.name) : null;
   return days === null ? null : { ...dentry, days };
@@ -78,7 +78,10 @@ export async function groupsOf(namespace: NamespaceCache, day: FileRef): Promise
   return (await subdirectoriesOf(namespace, day)).flatMap((dentry) => asGroup(dentry) ?? []);
 }
 
-/** It belongs to root and inherits no ACL, whoever creates it, because mounts of earlier releases go by its stored permissions. */
+/**
+ * Creates a directory of the trash. It belongs to root and inherits no ACL, whoever creates it, because mounts of earlier releases go by
+ * its stored permissions.
+ */
 export function createDirectory(tree: Tree, caller: Caller, parent: Inode, name: Name): Promise<Inode> {
   const mode = parent.number === ROOT_INO ? TOP_MODE : PRIVATE_MODE;
   return tree.make(caller, parent, name, mode, { copyOf: { attributes: { ...newRoot("", ROOT_CALLER), mode }, xattrs: new Map() } });

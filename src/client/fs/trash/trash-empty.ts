@@ -16,7 +16,7 @@ export interface EmptyReport {
   readonly failures: { readonly path: Name; readonly code: ErrnoName }[];
 }
 
-/** The user's own entries are, or with `allUsers` those of everyone for whom the user acts. */
+/** Whether an entry is to be deleted. The user's own entries are, or with `allUsers` those of everyone for whom the user acts. */
 export function isToEmpty(view: UserView, owner: number, allUsers: boolean): boolean {
   return allUsers ? view.actsFor(owner) : view.owns(owner);
 }

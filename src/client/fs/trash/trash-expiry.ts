@@ -37,7 +37,8 @@ export class TrashExpiry {
   }
 
   /**
-   * `knownDays`: the retention of this mount or of the policy. Returns false if it has left the rest to another mount.
+   * Deletes the expired entries. `knownDays`: the retention of this mount or of the policy. Returns false if it has left the rest to
+   * another mount.
    * @throws FsError of the first entry that stays, after trying all others
    */
   async run(knownDays: number, nowMs: number): Promise<boolean> {

@@ -17,24 +17,24 @@ import { bucketName, expiryMs, formatTrashName, NAME_MAX_BYTES, parseTrashName, 
 const LIVE_ENTRIES_MAX = 16_384;
 const UNKNOWN_DIRECTORY_PATTERN = /^\/inode-\d+(\/|$)/;
 
-/** Its place changes if a restore gives its directory another inode number. */
+/** An entry of the trash. Its place changes if a restore gives its directory another inode number. */
 export interface TrashEntry extends Omit<TrashName, "parent"> {
   parent: number;
-  /** The inode number of the day, group or bucket that stores it, and its name there. */
+  /** The inode number of the day, group or bucket that stores the entry, and its name there. */
   holder: number;
   storedName: Name;
-  /** The symbolic link that has its whole name, or null. */
+  /** The symbolic link that has the entry's whole name, or null. */
   nameLink: Name | null;
-  /** The inode number of its group, or else of its day. */
+  /** The inode number of the entry's group, or else of its day. */
   readonly group: number;
   /** The S_IFMT value of the deleted inode. */
   readonly type: number;
   readonly uid: number;
   readonly bytes: number;
-  /** Without holes. */
+  /** The size of the content, without holes. */
   readonly storedBytes: number;
   readonly deletedMs: number;
-  /** null: a release before 0.4.0 has deleted it. */
+  /** The time at which the entry expires, or null if a release before 0.4.0 has deleted it. */
   readonly expiresMs: number | null;
 }
 
@@ -49,11 +49,11 @@ export class TrashIndex {
   #readCount = 0;
   /** The entries read so far, by their directories' inode numbers. */
   readonly #children = new Map<number, TrashEntry[]>();
-  /** By their names. */
+  /** The buckets that are not read yet, by their names. */
   readonly #unreadBuckets = new Map<Name, { readonly bucket: Dentry; readonly place: Place }[]>();
   /** The directories that the searches have reached; null: all. */
   #searched: Set<number> | null = new Set();
-  /** By their former inode numbers. */
+  /** The entries of deleted directories, by their former inode numbers. */
   readonly #deletedDirectories = new Map<number, TrashEntry>();
   readonly #paths = new Map<number, Name>([[ROOT_INO, ""]]);
   /** The names of existing directories, among them the subdirectories of those in #listed. */
@@ -82,7 +82,7 @@ export class TrashIndex {
     return [...(this.#searched ?? this.#children.keys())].flatMap((parent) => this.childrenOf(parent));
   }
 
-  /** Complete if a search has reached the directory. */
+  /** A directory's deleted entries, which are complete if a search has reached the directory. */
   childrenOf(directory: number): readonly TrashEntry[] {
     return this.#children.get(directory) ?? [];
   }
@@ -137,12 +137,12 @@ export class TrashIndex {
     await this.#onRead(this.#readCount);
   }
 
-  /** From the namespace's root: "/a/b". */
+  /** An entry's former path from the namespace's root: "/a/b". */
   async pathOf({ parent, name }: TrashEntry): Promise<Name> {
     return `${await this.pathOfDirectory(parent)}/${name}`;
   }
 
-  /** "" for the root. A deleted directory needs a search that has reached it. */
+  /** A directory's path, which is "" for the root. A deleted directory needs a search that has reached it. */
   async pathOfDirectory(number: number): Promise<Name> {
     const known = this.#paths.get(number);
     if (known !== undefined) return known;
@@ -177,7 +177,7 @@ export class TrashIndex {
     return found;
   }
 
-  /** null: it is gone, or not a directory. */
+  /** The directory with this number, or null if the inode is gone or not a directory. */
   async #directory(number: number): Promise<Inode | null> {
     if (number < ROOT_INO || number > INO_MAX) return null;
     try {

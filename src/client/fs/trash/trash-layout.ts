@@ -24,7 +24,7 @@ export const DAY_PATTERN = /^\d{4}-\d\d-\d\d$/;
 export const NAME_MAX_BYTES = 255;
 /** A group gets buckets once it has this many entries, so a small trash spends no inodes on them. Every search reads these entries. */
 export const UNBUCKETED_ENTRIES = 128;
-/** A prime, because mounts take inode numbers in blocks of a power of two. Part of the stored format. */
+/** The number of buckets. It is a prime, because mounts take inode numbers in blocks of a power of two. Part of the stored format. */
 const BUCKETS = 127;
 const DAY_MS = 86_400_000;
 const GROUP_PATTERN = /^\.keep-([1-9]\d{0,5})d$/;
@@ -44,13 +44,13 @@ export function formatTrashName({ kind, parent, number, name }: TrashName): Name
   return `${kind === "file" ? "" : `.${kind}-`}${parent}-${number}-${name}`.slice(0, NAME_MAX_BYTES);
 }
 
-/** null: no mount has made this name. */
+/** Parses the stored name of an entry. Returns null if no mount has created this name. */
 export function parseTrashName(text: Name): TrashName | null {
   const [, kind = "file", parent, number, name] = ENTRY_PATTERN.exec(text) ?? [];
   return name === undefined ? null : { kind: kind as TrashKind, parent: Number(parent), number: Number(number), name };
 }
 
-/** In UTC, because mounts may be in different time zones. */
+/** The name of a day. It is in UTC, because mounts may be in different time zones. */
 export function dayName(ms: number): Name {
   return new Date(ms).toISOString().slice(0, 10);
 }

@@ -25,7 +25,7 @@ export class TrashPlaces {
     this.#log = log;
   }
 
-  /** `parent`: the inode number of the deleted entry's directory. @throws FsError */
+  /** The directory that takes a new entry. `parent`: the inode number of the deleted entry's directory. @throws FsError */
   async holderFor(parent: number): Promise<Inode> {
     const group = await this.#group(dayName(Date.now()));
     const { entries = 0, links = 0 } = group.counters ?? {};
@@ -57,7 +57,10 @@ export class TrashPlaces {
     }
   }
 
-  /** Without space for a new group, another expiry is better than no entry. @throws `refusal` if there is no group */
+  /**
+   * The group that expires last. Without space for a new group, another expiry is better than no entry.
+   * @throws `refusal` if there is no group
+   */
   async #longestLasting(refusal: FsError): Promise<Inode> {
     let best = { number: 0, expiresMs: Date.now() };
     for (const day of await daysOf(this.#namespace)) {

@@ -19,7 +19,7 @@ import type { TrashEntry } from "./trash-index.ts";
 import { formatTrashName } from "./trash-layout.ts";
 import type { OnProgress, TrashSelection } from "./trash-selection.ts";
 
-/** For a directory whose attributes are unknown, or are another user's. */
+/** The mode of a directory whose attributes are unknown, or are another user's. */
 const PRIVATE_DIRECTORY_MODE = FileType.DIRECTORY | 0o700;
 
 export interface RestoreReport {
@@ -235,7 +235,7 @@ export class TrashRestore {
     await ignoringFailure(async () => await this.#tree.unlink(await this.#namespace.getDirectory(holder), name));
   }
 
-  /** null: the failure was reported. */
+  /** Runs one step of the restore. Returns null after it has reported a failure. */
   async #attempt<T>(path: Name, step: () => Promise<T>): Promise<T | null> {
     try {
       return await despiteYields(step);

@@ -7,14 +7,14 @@ import { type TrashEntry, TrashIndex } from "./trash-index.ts";
 export type OnProgress = (done: number, total: number | null) => Promise<void>;
 
 export interface DeletedPath {
-  /** In the user's view. */
+  /** The entry's path in the user's view. */
   readonly path: Name;
   readonly entry: TrashEntry;
 }
 
 export interface TrashSelection {
   readonly index: TrashIndex;
-  /** Of all users. Sorted by path, and the newest of one path first. */
+  /** The entries of all users, sorted by path, and the newest of one path first. */
   readonly found: readonly DeletedPath[];
   /** The newest deleted directory of each path, whoever owns it. */
   readonly directories: ReadonlyMap<Name, TrashEntry>;

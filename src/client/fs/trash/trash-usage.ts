@@ -12,7 +12,7 @@ interface Counted {
 
 export class TrashUsage {
   readonly #namespace: NamespaceCache;
-  /** From the last count, by inode number, so that the next one reads only the buckets that have changed. */
+  /** The buckets' sums from the last count, by inode number, so that the next one reads only the buckets that have changed. */
   #buckets = new Map<number, Counted>();
   #counting: Promise<number> | null = null;
 

@@ -24,7 +24,7 @@ export class AgedFlushes {
   readonly #dirty: WriteSpace["dirtyFiles"];
   readonly #log: Logger;
   readonly #queue = new FlushQueue();
-  /** By errno: performance.now() of the last warning. */
+  /** performance.now() of the last warning for each errno. */
   readonly #warnedAtMs = new Map<string, number>();
 
   constructor(writer: Writer, dirtyFiles: WriteSpace["dirtyFiles"], log: Logger) {

@@ -3,7 +3,7 @@ import { forEachConcurrently } from "#common/async/concurrently.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import type { Inode } from "../inodes/inode.ts";
 
-/** Enough to hide the round trips to the node. */
+/** The number of concurrent flushes: enough to hide the round trips to the node. */
 const RUNNING_MAX = 64;
 
 export class FlushQueue {

@@ -16,8 +16,8 @@ const REST_MS = 1;
 /** Above this fill level, the files are flushed, so that later writers need not wait. */
 const FULL_PART = 1 / 2;
 /**
- * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the flush of
- * the first waits for its newest chunk. With larger ones, writer, network and disk would take turns.
+ * Above this fill level, a stream is flushed, so it commits once in this many bytes. Two such parts fit, so the writer fills the second
+ * while the flush of the first waits for its newest chunk. With larger ones, writer, network and disk would take turns.
  */
 const STREAM_FULL_PART = 7 / 16;
 /** A stream begins a chunk when this much is free: the chunk and the entries' headers, or this part of a small journal. */

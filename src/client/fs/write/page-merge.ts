@@ -79,7 +79,10 @@ function isSame({ source, offset }: Extent<Base>, other: Extent<Base> | null): b
   return source === other.source || (source.kind === "chunk" && other.source.kind === "chunk" && source.key === other.source.key);
 }
 
-/** null: the dirty bytes stay as they are. @throws FsError if the base was garbage-collected: the whole page must not be written then. */
+/**
+ * Merges one range. Returns null if the dirty bytes stay as they are.
+ * @throws FsError if the base was garbage-collected: the whole page must not be written then.
+ */
 async function merge(buffer: WriteBuffer, { region, ours, base, theirs }: Overlap): Promise<Merged | null> {
   const read = async (extent: Extent<Base> | null): Promise<Uint8Array> =>
     extent === null || extent.source.kind === "hole"

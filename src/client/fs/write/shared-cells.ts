@@ -11,7 +11,7 @@ const SHARED_MAX_BYTES = BLOCK_BYTES / 4;
 /** Keeps the segments of a cell below the 65,535 pins that it can have. */
 const ALIGN_BYTES = 16;
 
-/** This many take 16 MiB of cells. With fewer files, no write pays for a copy. */
+/** This many small segments take 16 MiB of cells. With fewer files, no write pays for a copy. */
 const CANDIDATES_MAX = 256;
 
 interface SharedCell {

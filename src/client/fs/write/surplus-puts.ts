@@ -17,7 +17,7 @@ export interface WrittenRegion {
 /** Segments whose put a delta has accounted for. After a conflict a region can be committed twice. */
 const counted = new WeakSet<Segment>();
 
-/** For a delta that was accepted. `release` is called at most twice, and only when there is a surplus. */
+/** Releases the surplus puts of a delta that was accepted. `release` is called at most twice, and only when there is a surplus. */
 export function releaseSurplusPuts(
   regions: readonly WrittenRegion[],
   unsent: UnsentSegment | undefined,

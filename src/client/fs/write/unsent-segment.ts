@@ -28,7 +28,7 @@ export class UnsentSegment implements UnsentChunk {
 
   buffered(): void {
     this.#buffer.cache.unsent.set(this.segment, this);
-    // Its batch retries, and reports the error to its waiters.
+    // The segment's batch retries, and reports the error to its waiters.
     this.upload().catch(() => undefined);
   }
 

@@ -21,7 +21,7 @@ export function inFlightMaxBytes(cacheL1MaxBytes: number): number {
 
 export class WaitingWrites {
   readonly #arena: BlockArena;
-  /** Each repays 1 MiB to L1. */
+  /** The loans of L1's memory. Each function repays 1 MiB to L1. */
   readonly #loans: (() => void)[] = [];
   #bytes = 0;
 

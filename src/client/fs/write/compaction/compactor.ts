@@ -25,15 +25,21 @@ import { surveyCached } from "./survey.ts";
 /** An open file is examined when this many bytes have died, plus this part of its live bytes, which pays for reading its records. */
 const BUSY_DEAD_BYTES = 2 * MIB;
 const BUSY_DEAD_PART = 1 / 8;
-/** The same among other writers, plus all of its live bytes: each of them may copy those at the same time. */
+/**
+ * A file that other mounts write is examined when this many bytes have died, plus all of its live bytes: each writer may copy those at the
+ * same time.
+ */
 const SHARED_DEAD_BYTES = 8 * MIB;
 /** A closed file is examined this long after its last change, because many applications reopen it at once. Plus 1 s for each 16 GiB. */
 const QUIET_MS = 500;
 const QUIET_BYTES_PER_MS = 16 * MIB;
-/** The same for a file that other mounts may be writing. Also the wait after a failure, which doubles each time: 11 hours in all. */
+/**
+ * A closed file that other mounts may be writing is examined this much later. It is also the wait after a failure, which doubles each time:
+ * 11 hours in all.
+ */
 const RETRY_MS = 5_000;
 const FAILURES_MAX = 13;
-/** Hides the latency of many small compactions. Each has one chunk in memory. */
+/** Running several at once hides the latency of many small compactions. Each has one chunk in memory. */
 const FILES_AT_ONCE = 4;
 /** How long an unmount, or a write that has no space, waits for compactions. */
 const FINISH_TIMEOUT_MS = 10_000;
@@ -46,9 +52,9 @@ interface Candidate {
   readonly number: number;
   readonly fileId: Inode["fileId"];
   deadBytes: number;
-  /** As last seen. */
+  /** The file's generation as last seen. */
   generation: number;
-  /** performance.now() */
+  /** The performance.now() from which the file counts as quiet. */
   quietAtMs: number;
   retryAtMs: number;
   failures: number;
@@ -58,7 +64,9 @@ export class Compactor {
   readonly #tools: CompactionTools;
   readonly #log: Logger;
   readonly #stop = new AbortController();
-  /** All three by the mount's inode number. `#due` has candidates that wait for their turn. */
+  /**
+   * The candidates. This map, `#due` and `#running` are keyed by the mount's inode number. `#due` has candidates that wait for their turn.
+   */
   readonly #candidates = new Map<number, Candidate>();
   readonly #due = new Set<number>();
   readonly #running = new Map<number, Promise<void>>();
@@ -84,13 +92,13 @@ export class Compactor {
     this.#startNext();
   }
 
-  /** Call it every second. */
+  /** Starts the compactions that are due. Call it every second. */
   startDue(): void {
     for (const [ino, candidate] of this.#candidates) if (isDue(candidate)) this.#due.add(ino);
     this.#startNext();
   }
 
-  /** For `kiseki compact`. See FileCompaction.run. */
+  /** Compacts a file for `kiseki compact`. See FileCompaction.run. */
   async compact(
     namespace: NamespaceCache,
     inode: Inode,

@@ -14,7 +14,7 @@ export interface Piece {
 }
 
 export class Relocation {
-  /** By the key of the old chunk, and then by the offset in it. */
+  /** The new places, by the key of the old chunk, and then by the offset in it. */
   readonly #places = new Map<string, ExtentMap<ChunkSource>>();
 
   /** `target` consists of these pieces. */

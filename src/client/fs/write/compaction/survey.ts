@@ -22,9 +22,9 @@ export interface ChunkUse {
   readonly source: ChunkSource;
   /** Bytes that the file repeats count each time. */
   liveBytes: number;
-  /** Those that reference it, in order. */
+  /** The regions that reference the chunk, in order. */
   readonly regions: number[];
-  /** Of the oldest of their records. */
+  /** The version of the oldest region record that references the chunk. */
   version: number;
 }
 
@@ -58,7 +58,7 @@ export class Survey {
   }
 }
 
-/** Without a request, and without the records' versions. null: some region is not cached. */
+/** Surveys a file without a request, and without the records' versions. null: some region is not cached. */
 export function surveyCached({ content, stored: { size } }: Inode): Survey | null {
   const last = regionOf(typeof size === "number" ? Math.max(0, size - 1) : size);
   if (last >= CACHED_REGIONS_MAX) return null;
