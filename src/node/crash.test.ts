@@ -18,7 +18,7 @@ const NS = "default";
 /** Deltas in flight at any time. */
 const WIDTH = 32;
 const START_WAIT_MS = 15_000;
-/** KISEKI_CRASH_ROUNDS: for a longer run. */
+/** Set KISEKI_CRASH_ROUNDS for a longer run. */
 const ROUNDS = Number(process.env.KISEKI_CRASH_ROUNDS ?? 5);
 const KILL_AFTER_MAX_MS = 1_500;
 const START_KILL_MAX_MS = 600;

@@ -36,11 +36,11 @@ export type AuditedPeer =
 
 export interface AuditEvent {
   readonly who: AuditedPeer;
-  /** HOST:PORT, or the host's name for a local command. */
+  /** The peer's HOST:PORT, or the host's name for a local command. */
   readonly from: string;
   readonly action: string;
   readonly details?: object;
-  /** refused: the peer may not do this. failed: it may, but the action has failed. */
+  /** The action's result. refused: the peer may not do this. failed: it may, but the action has failed. */
   readonly outcome: "ok" | "refused" | "failed";
   readonly reason?: string;
 }

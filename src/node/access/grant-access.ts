@@ -58,7 +58,7 @@ export class GrantAccess {
     return next();
   }
 
-  /** False once the namespace is deleted, even if another gets its name. */
+  /** Whether a granted namespace still exists. It is false once the namespace is deleted, even if another gets its name. */
   #exists({ ns, id }: GrantedNamespace): boolean {
     const namespace = this.tenant.find(ns);
     return namespace !== undefined && ids.get(namespace) === id;

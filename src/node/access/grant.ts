@@ -19,9 +19,9 @@ export class Grant implements GrantValidity {
   readonly scope: GrantScope;
   readonly sessionMark: string;
   readonly successorMark: string;
-  /** For the leases on its read-only namespaces. */
+  /** The recall budget for the leases on the grant's read-only namespaces. */
   readonly recalls = new RecallBudget();
-  /** Its sessions that may have credit or uncommitted uploads, by hexadecimal id: see grant-space.ts. */
+  /** The grant's sessions that may have credit or uncommitted uploads, by hexadecimal id: see grant-space.ts. */
   readonly writers = new Map<string, Uint8Array>();
   readonly #byName: ReadonlyMap<string, readonly GrantedNamespace[]>;
 
@@ -34,7 +34,7 @@ export class Grant implements GrantValidity {
     this.#byName = Map.groupBy(scope.namespaces, ({ ns }) => ns);
   }
 
-  /** By name only. GrantAccess also checks the namespace's id. */
+  /** The grant's entries for a namespace, matched by name only. GrantAccess also checks the namespace's id. */
   entriesOf(ns: string): readonly GrantedNamespace[] {
     return this.#byName.get(ns) ?? [];
   }

@@ -43,7 +43,7 @@ export async function signGrant(
   wanted: Wanted,
 ): Promise<{ certificate: string; record: StoredGrant }> {
   const { label, lifetimeMs } = wanted;
-  // It becomes a name in the certificate, where other characters could pass for a second name.
+  // The label becomes a name in the certificate, where other characters could pass for a second name.
   if (label !== "" && !LABEL_PATTERN.test(label)) throw new NodeError("bad_request", `a label must be like ${LABEL_PATTERN}`);
   const distinct = new Set(wanted.namespaces.map(({ ns }) => ns)).size;
   if (distinct === 0 || distinct < wanted.namespaces.length)

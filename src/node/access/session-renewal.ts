@@ -19,7 +19,7 @@ import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import { Grant, grantOfMarks, isGrantMark, successorOfMarks } from "./grant.ts";
 import { GrantAccess, ScopeError } from "./grant-access.ts";
 
-/** `access`: that of the new grant. `ca`: the cluster's CA certificate. @throws NodeError */
+/** `access` belongs to the new grant. `ca` is the cluster's CA certificate. @throws NodeError */
 export async function nameSuccessor(
   access: GrantAccess,
   { sessionId, proof }: RequestOf<"sessionRenew">,
@@ -55,7 +55,7 @@ export async function nameSuccessor(
 export function moveSession(session: Session, successor: Grant): void {
   setGrantMarks(session, successor.sessionMark);
   for (const connection of [...session.connections]) connection.close("the session has a new grant");
-  // It keeps counting against the old grant too, whose holder could otherwise reserve the same space again and again.
+  // The session keeps counting against the old grant too, whose holder could otherwise reserve the same space again and again.
   successor.writers.set(session.id.toHex(), session.id);
 }
 

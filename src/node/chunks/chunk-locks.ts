@@ -8,7 +8,7 @@ import type { ChunkNames } from "./chunk-names.ts";
 /** What became of several deletions. */
 export interface Deletions {
   readonly deleted: Set<string>;
-  /** Those, deleted or not, for which an attempt may still execute, and for how many milliseconds. */
+  /** The chunks, deleted or not, for which an attempt may still execute, and for how many milliseconds. */
   readonly unsettled: Map<string, number>;
   readonly failures: Map<string, unknown>;
 }
@@ -54,7 +54,7 @@ export class ChunkLocks {
     }
   }
 
-  /** As `alone`, and no earlier deletion can remove what `work` stores. @throws NodeError */
+  /** Runs `work` like `alone`, and ensures that no earlier deletion can remove what `work` stores. @throws NodeError */
   storing<T>(id: string, work: () => Promise<T>): Promise<T> {
     return this.alone(id, async () => {
       if (this.#names.isMarked(id)) await this.#names.makeSafe(id);

@@ -1,7 +1,7 @@
 /** A chunk's name in the store: its id, followed by a number once a deletion has made that name unsafe. fence/deletion-fence.ts has the rules. */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
-/** For how long a request with an unknown outcome may still execute. No store states a limit. */
+/** How long a request with an unknown outcome may still execute. No store states a limit. */
 export const ANY_TIME_MS = Number.POSITIVE_INFINITY;
 
 /** Ends a batch of deletions. `unsettled`: for how long, in milliseconds, the store may still delete each of these chunks. Never rejects. */
@@ -21,7 +21,7 @@ export interface ChunkNames {
   isSince(id: string, revision: number): boolean;
 }
 
-/** For a node's own disk, which executes no deletion late. */
+/** The chunk names for a node's own disk, which executes no deletion late. */
 export const PLAIN_NAMES: ChunkNames = {
   of: (id) => id,
   isMarked: () => false,
@@ -30,7 +30,7 @@ export const PLAIN_NAMES: ChunkNames = {
   isSince: () => false,
 };
 
-/** For a user of the store that deletes nothing. */
+/** The chunk names for a user of the store that deletes nothing. */
 export function namesByNumber(numberOf: (id: string) => number | undefined): ChunkNames {
   return { ...PLAIN_NAMES, of: (id) => numberedName(id, numberOf(id) ?? 0) };
 }
@@ -41,7 +41,7 @@ export function numberedName(id: string, number: number): string {
   return number === 0 ? id : `${id}-${number}`;
 }
 
-/** null if this is not a chunk's name. */
+/** The id and number in a chunk's name, or null for any other name. */
 export function parseChunkName(name: string): { readonly id: string; readonly number: number } | null {
   const [, id, number = "0"] = NAME_PATTERN.exec(name) ?? [];
   return id === undefined ? null : { id, number: Number(number) };

@@ -43,7 +43,10 @@ export interface ChunkInfo {
 
 export interface DeletionCandidate {
   readonly id: Uint8Array;
-  /** As a listing has shown it; 0 if only the recent puts of this process matter. An object store then need not be asked for it. */
+  /**
+   * The time of the chunk's last put, as a listing has shown it; 0 if only the recent puts of this process matter. An object store then
+   * need not be asked for it.
+   */
   readonly touchedMs?: number | undefined;
 }
 
@@ -58,7 +61,7 @@ export interface ChunkPart {
 
 /** Part of a chunk's file, which is in the page cache. The chunk starts at the file's first byte. */
 export interface OpenPart {
-  /** The receiver closes it. */
+  /** The file's descriptor, which the receiver closes. */
   readonly fd: number;
   readonly length: number;
   readonly totalBytes: number;
@@ -72,7 +75,7 @@ export interface StoredElsewhere {
   readonly revision: number;
 }
 
-/** An upload with this repairs nothing. It comes from a grant, or reaches a node that is not the tenant's owner. */
+/** An upload with this restriction repairs nothing. It comes from a grant, or reaches a node that is not the tenant's owner. */
 export interface UploadRestriction {
   /** Asked if the store lacks the chunk. True refuses the upload. */
   isReferenced(id: Uint8Array): MaybePromise<boolean>;
@@ -126,8 +129,9 @@ export interface ChunkStore {
    */
   delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean>;
   /**
-   * As delete, for up to BATCH_CHUNKS_MAX chunks, with few round trips. A missing chunk may count as deleted if it has `touchedMs`.
-   * @returns the number of deleted chunks @throws FailedDeletions (chunk-locks.ts), after all deletions have ended
+   * Applies `delete` to up to BATCH_CHUNKS_MAX chunks, with few round trips. A missing chunk may count as deleted if it has `touchedMs`.
+   * @returns the number of deleted chunks
+   * @throws FailedDeletions (chunk-locks.ts), after all deletions have ended
    */
   deleteBatch(chunks: readonly DeletionCandidate[], keep: KeepChunk): Promise<number>;
   /**
@@ -139,7 +143,7 @@ export interface ChunkStore {
   verify(id: Uint8Array): Promise<string | null>;
   /** The store's size, and the space available for chunks. */
   space(): { totalBytes: number; freeBytes: number };
-  /** True for a directory, where reserved space is certain to be available. */
+  /** Whether the store is a directory, where reserved space is certain to be available. */
   readonly isOwnDisk: boolean;
   /** The chunks whose deletions should be in flight now, in all batches together. */
   readonly deletionsAtOnce: number;
@@ -152,9 +156,9 @@ export interface ChunkStore {
 
 /** The stores of all tenants of a node, in one place. */
 export interface ChunkStores {
-  /** Absent: the chunks are in the data directory. */
+  /** The store's own records. They are absent if the chunks are in the data directory. */
   readonly records?: StoreRecords | undefined;
-  /** `names`: see chunk-names.ts. @throws NodeError */
+  /** The tenant's chunk store. For `names`, see chunk-names.ts. @throws NodeError */
   of(tenant: string, names?: ChunkNames): ChunkStore;
   /** Deletes all chunks of a shredded tenant, or returns early on `stop`. @throws NodeError */
   remove(tenant: string, stop: AbortSignal): Promise<void>;

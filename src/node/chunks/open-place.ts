@@ -5,7 +5,7 @@ import type { StoredAccess } from "./place-file.ts";
 
 const CEPH_USER_DEFAULT = "admin";
 
-/** `chunks`: as given to --chunks. @throws Error, one line; NodeError */
+/** Opens the object store that `chunks` names, as given to --chunks. @throws Error, one line; NodeError */
 export async function openPlace(chunks: string, access: StoredAccess): Promise<ObjectPlace> {
   const address = parseChunksPlace(chunks);
   if (address === null) throw new Error(`${chunks}: not a chunk store that this version of kiseki supports`);

@@ -22,7 +22,7 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly place?: ChunksPlace | undefined;
   /** Size of the disk cache for an object store's chunks; 0 disables it. */
   readonly cacheMaxBytes?: number | undefined;
-  /** Directories for that cache, one for each disk. Default: the data directory. */
+  /** Directories for the chunk cache, one for each disk. Default: the data directory. */
   readonly cacheDisks?: readonly string[] | undefined;
   /** The node's name in its cluster. */
   readonly node?: string | undefined;

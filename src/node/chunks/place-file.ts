@@ -15,20 +15,20 @@ export const accessSchema = z.strictObject({
   /** For Ceph: the configuration file (default: librados' search path), and the NAME of client.NAME. */
   cephConf: z.string().optional(),
   cephUser: z.string().optional(),
-  /** --insecure-store: S3 without TLS, and Ceph without cephx or secure mode, are allowed. */
+  /** Whether --insecure-store allows S3 without TLS, and Ceph without cephx or secure mode. */
   insecure: z.boolean().optional(),
 });
 export type StoredAccess = z.infer<typeof accessSchema>;
 
 const placeSchema = accessSchema.extend({
-  /** As given to --chunks. */
+  /** The store's address, as given to --chunks. */
   chunks: z.string(),
   /** The owning cluster. Nodes of other clusters refuse the place. */
   cluster: z.string(),
 });
 export type StoredPlace = z.infer<typeof placeSchema>;
 
-/** null: in the data directory. @throws Error, one line: corrupt */
+/** The recorded object store, or null if the chunks are in the data directory. @throws Error, one line: corrupt */
 export function readPlace(path: string): StoredPlace | null {
   if (!existsSync(path)) return null;
   try {

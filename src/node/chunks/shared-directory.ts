@@ -16,7 +16,7 @@ import { RECORDS } from "./store-records.ts";
 
 export class SharedDirectory {
   readonly path: string;
-  /** Named after the cluster. It is empty, so it needs no space, and checking it needs only cached attributes. */
+  /** The mark is a file named after the cluster. It is empty, so it needs no space, and checking it needs only cached attributes. */
   readonly #mark: string;
 
   constructor(path: string, cluster: string) {
@@ -24,7 +24,7 @@ export class SharedDirectory {
     this.#mark = join(path, RECORDS, `cluster-${cluster}`);
   }
 
-  /** null if the chunks are elsewhere. */
+  /** The cluster's shared directory, or null if the chunks are elsewhere. */
   static of({ sharedChunks, pki }: DataDirectory): SharedDirectory | null {
     return sharedChunks === null ? null : new SharedDirectory(sharedChunks, readFileSync(join(pki, "cluster"), "utf8").trim());
   }
@@ -38,7 +38,7 @@ export class SharedDirectory {
     if (!existsSync(dirname(this.#mark))) await requireFreeForStore(directoryPlace(this.path));
   }
 
-  /** Only for a starting node, which has found the directory to be its own. @throws the system's errors */
+  /** Marks the directory. Call it only in a starting node that has found the directory to be its own. @throws the system's errors */
   mark(): void {
     if (this.isMarked) return;
     mkdirSync(dirname(this.#mark), { recursive: true, mode: 0o700 });
@@ -46,7 +46,7 @@ export class SharedDirectory {
     for (const directory of [dirname(this.#mark), this.path]) syncPath(directory);
   }
 
-  /** null while it is mounted. */
+  /** The error for a missing shared directory, or null while it is mounted. */
   get absence(): NodeError | null {
     return this.isMarked ? null : new NodeError("io", `${this.path}: the chunks are not there; mount the cluster's shared directory`);
   }

@@ -25,7 +25,7 @@ const claimSchema = z.object({
   position: positionSchema,
   home: z.string(),
   term: z.int().optional(),
-  /** Where it was written. */
+  /** The store in which the claim was written. */
   store: z.object({ name: z.string(), inode: z.string().optional() }).optional(),
   closed: closedSchema.optional(),
 });
@@ -40,7 +40,7 @@ export type Standing =
   | { readonly kind: "guest"; readonly problem: string }
   | { readonly kind: "foreign"; readonly reason: string; readonly remedy?: string };
 
-/** null: there is none. A term's record has the same form. @throws NodeError, and the system's errors */
+/** The store's claim, or null if there is none. A term's record has the same form. @throws NodeError, and the system's errors */
 export async function readClaim(records: StoreRecords, name = CLAIM): Promise<Claim | "corrupt" | null> {
   const bytes = await records.get(name);
   try {
@@ -140,7 +140,7 @@ export class StoreClaim {
     return first.home === (await this.timeline.home()) && (await this.timeline.contains(first.position));
   }
 
-  /** For metadata that was restored or imported just now: it belongs to the store's present term. */
+  /** Assigns metadata that was restored or imported just now to the store's present term. */
   async joinTerm(): Promise<void> {
     const term = await this.#latestTerm(0);
     if (term > 0 || (await readClaim(this.records)) !== null) await this.timeline.setTerm(term);
@@ -168,7 +168,7 @@ export class StoreClaim {
     this.isCurrent = false;
   }
 
-  /** For the holder, right after `standing`. */
+  /** Writes the latest position into the claim. The holder calls it right after `standing`. */
   async publish(): Promise<void> {
     const { timeline } = this;
     const position = timeline.latest;
@@ -207,7 +207,7 @@ export class StoreClaim {
     if (await timeline.isGuest()) await timeline.setGuest(false);
   }
 
-  /** False if another copy has begun the term. */
+  /** Begins a term, or returns false if another copy has begun it. */
   async #begin(term: number): Promise<boolean> {
     const { records } = this;
     const isExclusive = await this.#hasExclusiveCreate();

@@ -9,7 +9,7 @@
 const TRAILER_MAGIC = 0x6b63686b;
 export const TRAILER_BYTES = 8;
 
-/** `crc`: the body's CRC32, if the caller has it. */
+/** Builds a chunk's trailer. `crc` is the body's CRC32, if the caller has it. */
 export function trailerOf(body: Uint8Array, crc: number = Bun.hash.crc32(body)): Uint8Array {
   const trailer = Buffer.allocUnsafe(TRAILER_BYTES);
   trailer.writeUInt32BE(TRAILER_MAGIC, 0);
@@ -22,7 +22,7 @@ export function storedCrc(trailer: Uint8Array): number {
   return Bun.hash.crc32(trailer, new DataView(trailer.buffer, trailer.byteOffset).getUint32(4));
 }
 
-/** `stored`: a whole chunk and its trailer. */
+/** Whether the checksum matches in `stored`, which is a whole chunk and its trailer. */
 export function trailerFits(stored: Uint8Array): boolean {
   const end = stored.length - TRAILER_BYTES;
   if (end < 0) return false;

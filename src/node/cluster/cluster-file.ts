@@ -11,17 +11,17 @@ import type { EtcdClient } from "./etcd/client.ts";
 
 export const clusterFileSchema = z.strictObject({
   version: z.literal(1),
-  /** The trust domain of its certificates, and its key prefix in etcd. */
+  /** The trust domain of the cluster's certificates, and its key prefix in etcd. */
   cluster: z.string().regex(/^[a-z0-9-]{1,64}$/),
   /** Identifies the cluster's data to clients. */
   instance: z.string().regex(new RegExp(`^[0-9a-f]{${2 * INSTANCE_ID_BYTES}}$`)),
   etcd: z.strictObject({
     endpoints: z.array(z.url({ protocol: /^https?$/ })).min(1),
-    /** PEM texts. */
+    /** The certificates and the key are in PEM. */
     ca: z.string().optional(),
     cert: z.string().optional(),
     key: z.string().optional(),
-    /** For etcd's access control. Releases before 0.3.0 refuse a file that has it. */
+    /** The login for etcd's access control. Releases before 0.3.0 refuse a file that has it. */
     login: z.strictObject({ user: z.string().min(1), password: z.string().min(1) }).optional(),
   }),
   /** The chunk store: an object store, or a directory that all nodes share. */

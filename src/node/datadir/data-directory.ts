@@ -42,7 +42,7 @@ export class DataDirectory {
   readonly path: string;
   /** The chunk directory that a cluster's nodes share, if any. */
   readonly sharedChunks: string | null;
-  /** This node's name in that directory. */
+  /** This node's name in the shared chunk directory. */
   readonly #node: string;
 
   constructor(path: string, sharedChunks: string | null = null, node = "") {
@@ -167,7 +167,7 @@ export class DataDirectory {
           throw new Error(
             `${this.path}: group or others may use this directory, which has the cluster's keys; run: chmod 700 ${this.path}`,
           );
-        // That release left an existing directory's mode as it was.
+        // The release with data format 1 left an existing directory's mode as it was.
         chmodSync(this.path, 0o700);
       }
     }

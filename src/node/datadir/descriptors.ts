@@ -9,7 +9,7 @@ export interface DescriptorBudget {
   readonly connections: number;
 }
 
-/** For the process itself, its logs and databases, and chunks that are being written. */
+/** The descriptors reserved for the process itself, its logs and databases, and chunks that are being written. */
 const RESERVED = 64;
 /** The minimum for one namespace, one client's connections, and some chunks. */
 const OPEN_FILES_MIN = 128;

@@ -9,9 +9,9 @@ export type SessionPhase = "active" | "dormant" | "expired";
 
 export interface SessionState {
   readonly phase: SessionPhase;
-  /** Date.now() of its last request; null while it is active. */
+  /** Date.now() of the session's last request; null while it is active. */
   readonly heardAtMs: number | null;
-  /** Date.now() of one of its last chunk uploads; null: none is recorded. */
+  /** Date.now() of one of the session's last chunk uploads; null: none is recorded. */
   readonly putAtMs: number | null;
   /** See Session.mark. */
   readonly marks: ReadonlySet<string>;
@@ -19,7 +19,7 @@ export interface SessionState {
 
 export const NEW_SESSION: SessionState = { phase: "active", heardAtMs: null, putAtMs: null, marks: new Set() };
 
-/** No namespace name starts with it, so a cluster stores these words in the session's list of namespaces. */
+/** No namespace name starts with this prefix, so a cluster stores these words in the session's list of namespaces. */
 export const STATE_WORD_PREFIX = "@";
 const HEARD = `${STATE_WORD_PREFIX}heard=`;
 const PUT = `${STATE_WORD_PREFIX}put=`;
@@ -56,7 +56,7 @@ const UPLOAD_MS = 60_000;
  */
 export const HOLDS_DUPLICATES = "holds-duplicates";
 
-/** For a session of the node's previous run: the times (ms since the epoch) between which it may have put chunks that it has not committed. */
+/** The times (ms since the epoch) between which a session of the node's previous run may have put chunks that it has not committed. */
 export function uncommittedTimes({ heardAtMs, putAtMs, marks }: SessionState): [fromMs: number, toMs: number] {
   const toMs = heardAtMs === null ? Date.now() : heardAtMs + UPLOAD_MS;
   return [marks.has(HOLDS_DUPLICATES) ? 0 : Math.min(putAtMs ?? toMs, toMs) - UNCOMMITTED_MS, toMs];

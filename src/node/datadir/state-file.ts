@@ -3,7 +3,7 @@ import { existsSync, readFileSync } from "node:fs";
 import type { z } from "zod";
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 
-/** null: the file does not exist. @throws Error, one line */
+/** The parsed state, or null if the file does not exist. @throws Error, one line */
 export function readStateFile<Schema extends z.ZodType>(path: string, schema: Schema): z.infer<Schema> | null {
   if (!existsSync(path)) return null;
   try {

@@ -27,7 +27,7 @@ export type Position = z.infer<typeof positionSchema>;
 
 /** The timeline of a single node's data directory, or of a cluster's etcd. */
 export interface Timeline {
-  /** For messages. */
+  /** The timeline's name, for messages. */
   readonly name: string;
   /** The newest position known to be in the metadata. */
   readonly latest: Position | null;

@@ -20,7 +20,7 @@ INSERT OR REPLACE INTO meta(name, value) SELECT 'bytes', coalesce(sum(length(val
 export async function upgradeShards(engine: SqliteEngine, database: NodeDatabase): Promise<Set<string>> {
   for (const tenant of database.unmigratedTenants) {
     for (const namespace of engine.list(tenant)) await upgradeShard(engine.fileOf(tenant, namespace));
-    // It was never mounted, and has no records.
+    // A tenant without keys was never mounted, and has no records.
     if (database.keys(tenant).length === 0) database.recordMigrated(tenant);
   }
   return new Set(database.unmigratedTenants);

@@ -52,7 +52,7 @@ export interface ControlledNode extends SnapshotSource {
   /** Resolves when all mounts have flushed their batches. */
   readonly recallBuffered: () => Promise<unknown>;
   readonly gc: (request: OperatorGc) => Promise<TenantSwept[]>;
-  /** For kiseki status. */
+  /** The node's report for kiseki status. */
   readonly status: () => Promise<object>;
   readonly logger: Logger;
 }

@@ -32,7 +32,7 @@ export async function gcDataDirectory(dataDir: string, request: OperatorGc): Pro
   return (request.force || request.takeStore ? await gcRunningNode(directory, request) : null) ?? (await gcStoppedNode(directory, request));
 }
 
-/** null: no node runs. */
+/** Has the running node collect garbage. Returns null if no node runs. */
 async function gcRunningNode(directory: DataDirectory, request: OperatorGc): Promise<TenantSwept[] | null> {
   const response = await askNode(directory, `/gc?request=${encodeURIComponent(JSON.stringify(request))}`);
   if (response === null) return null;

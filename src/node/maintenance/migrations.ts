@@ -91,7 +91,10 @@ export class Migrations {
     return !this.#collector.isHeld;
   }
 
-  /** The same for every chunk. A command that was killed after a commit has not released that batch, and no record names it any more. */
+  /**
+   * Applies #release to every chunk that has a re-encrypted copy. A command that was killed after a commit has not released that batch, and
+   * no record names it any more.
+   */
   async #releaseAll(tenant: Tenant): Promise<boolean> {
     for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {
       if (this.#collector.isHeld) return false;

@@ -18,7 +18,7 @@ import type { Tenant } from "#node/tenant/tenant.ts";
 
 const RATE_DEFAULT_BYTES = 10 * MIB;
 const ROUND_INTERVAL_MS = 7 * 24 * 3_600_000;
-/** Lets clients reconnect first. */
+/** This pause lets clients reconnect first. */
 const START_PAUSE_MS = 10_000;
 const IDLE_MS = 60_000;
 /** A recheck reads one step of each corrupt shard, and one corrupt chunk of each tenant. */
@@ -30,7 +30,7 @@ const SHARD_PAUSE_MS = 1_000;
 
 const stateSchema = z.object({
   begunAt: z.iso.datetime(),
-  /** null while the round is running. */
+  /** The time of the round's end, or null while the round is running. */
   endedAt: z.iso.datetime().nullable(),
   /** Finished shards, as <tenant>/<namespace>. */
   shardsDone: z.array(z.string()).default([]),
@@ -52,7 +52,7 @@ export interface ScrubberOptions {
   readonly findings: Findings;
   /** DIR/scrub.json. */
   readonly path: string;
-  /** 0 disables the rounds. */
+  /** The read rate limit. 0 disables the rounds. */
   readonly bytesPerSecond: number | undefined;
   /** An object store scrubs itself, so its chunks are read only if a rate is given. */
   readonly hasObjectStore: boolean;
@@ -72,7 +72,7 @@ export class Scrubber {
   readonly #readsChunks: boolean;
   readonly #stopping = new AbortController();
   readonly #saves = new Serial();
-  /** By keyOf. */
+  /** The first findings, by keyOf. */
   readonly #firstFindings = new Map<string, FirstFinding>();
   #running: Promise<unknown> = Promise.resolve();
   #state: ScrubState;
@@ -172,7 +172,7 @@ export class Scrubber {
     return first === null;
   }
 
-  /** null: the shard is gone. A corrupt database ends the scrub of its shard alone. */
+  /** Scrubs one step of a shard, or returns null if the shard is gone. A corrupt database ends the scrub of its shard alone. */
   async #step(name: ShardName, at: ScrubPosition | null): Promise<ScrubStep | null> {
     const { shards, findings } = this.#options;
     try {
@@ -305,7 +305,7 @@ function onCodes<T>(codes: readonly NodeError["code"][], result: T): (error: unk
   };
 }
 
-/** null: the chunk is intact, or was deleted rightly. */
+/** A chunk's fault, or null if the chunk is intact, or was deleted rightly. */
 async function faultOf(tenant: Tenant, id: Uint8Array): Promise<{ damage: string; isReferenced: boolean } | null> {
   const damage = (await tenant.chunks.exists(id)) ? await tenant.chunks.verify(id) : "it is missing";
   if (damage === null) return null;
@@ -320,7 +320,7 @@ function newRound(begun: Date, ended: Date | null): ScrubState {
   return { begunAt: begun.toISOString(), endedAt: ended?.toISOString() ?? null, ...nothing, findings: { shards: [], chunks: [] } };
 }
 
-/** null if the file is missing or invalid. */
+/** The saved state of the scrub, or null if the file is missing or invalid. */
 function readState(path: string): ScrubState | null {
   try {
     return stateSchema.parse(JSON.parse(readFileSync(path, "utf8")));

@@ -39,7 +39,7 @@ export interface SettingsHost extends FileHost, RevocationHost {}
 
 /** Applying a change twice does no harm, so a command repeats one whose outcome it does not know. Its request and result are JSON. */
 export interface Change<Host, Request, Result> {
-  /** On the control socket. */
+  /** The change's name on the control socket. */
   readonly name: string;
   /** Strict, so that a node never ignores a field of a later release. */
   readonly schema: z.ZodType<Request>;

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { listNamespaces } from "./namespace-numbers.ts";
 
 interface Stub {
-  /** null: its shard was not opened yet. */
+  /** The namespace's size, or null if its shard was not opened yet. */
   readonly bytes: number | null;
   readonly inodes?: number;
   readonly limits?: { bytes?: number; inodes?: number };

@@ -15,12 +15,12 @@ import { OTHERS, type ViewedNode } from "./node-view.ts";
 /** This share of a listing's places goes to the namespaces with the fullest quotas, and the rest to the largest. */
 const FULLEST_PART = 0.8;
 
-/** null: unknown, or no limit. */
+/** A namespace's figures. In each, null means unknown, or no limit. */
 export interface NamespaceNumbers {
   readonly tenant: string;
   /** The current name. */
   readonly namespace: string;
-  /** As its quota counts them. */
+  /** The namespace's bytes, as its quota counts them. */
   readonly bytes: number | null;
   readonly inodes: number | null;
   readonly limitBytes: number | null;
@@ -38,7 +38,7 @@ export interface NamespaceNumbers {
 }
 
 export interface NamespaceListing {
-  /** The fullest first, then the largest. If any are omitted, the last entry has their sums. */
+  /** The namespaces: the fullest first, then the largest. If any are omitted, the last entry has their sums. */
   readonly listed: readonly NamespaceNumbers[];
   readonly omitted: number;
 }
@@ -82,7 +82,7 @@ function storedOf({ tenants, limits, loadOf }: Viewed): Stored[] {
   });
 }
 
-/** Negative if there is none. */
+/** The used share of a limit, or -1 if the usage is unknown or there is no limit. */
 function shareOf(used: number | null, limit: number | null): number {
   if (used === null || limit === null) return -1;
   return limit === 0 ? 1 : used / limit;
@@ -104,7 +104,7 @@ function together(others: readonly Stored[]): NamespaceNumbers {
 
 /** The mounts and staging daemons that have each namespace or one of its snapshots open. */
 class SessionCounts {
-  /** By "tenant/original name", and by "tenant" for the sessions that have all namespaces. */
+  /** The number of sessions by "tenant/original name", and by "tenant" for the sessions that have all namespaces. */
   readonly #counts = new Map<string, number>();
 
   constructor(sessions: readonly Session[]) {

@@ -7,7 +7,7 @@ import { serverTables, withServers } from "#node/serving/child-servers/server-vi
 import { listNamespaces } from "./namespace-numbers.ts";
 import { diskOf, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
 
-/** The metrics have more. */
+/** The most namespaces on the dashboard. The metrics have more. */
 const NAMESPACES_MAX = 50;
 /** The operations that upload and download content. */
 const PUTS = ["chunkPut", "rdmaPut"];

@@ -42,7 +42,7 @@ export interface ViewedNode {
   readonly busiestClients: BusiestClients;
   /** The load of a namespace, by its original name. */
   readonly loadOf: (tenant: string, ns: string) => Load | undefined;
-  /** Its chunk servers in child processes. The next two are of its own process. */
+  /** The node's chunk servers in child processes. The next two fields describe only the node's own process. */
   readonly servers: ViewedServers;
   readonly connections: () => number;
   readonly inFlight: () => number;
@@ -53,7 +53,7 @@ export interface ViewedNode {
   readonly fileProblems: () => string[];
   readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "corruptNamespaces" | "holdsStore" | "backupTimesMs">;
   readonly monitor: Pick<Monitor, "view">;
-  /** null: the chunks are on its own disk. */
+  /** The chunk store's probe, or null if the chunks are on the node's own disk. */
   readonly probe: Pick<StoreProbe, "failure"> | null;
 }
 
@@ -64,7 +64,7 @@ export interface TenantNumbers {
   readonly sessions: number;
   readonly leases: number;
   readonly namespaces: number;
-  /** null: its shards are being read, or its chunks from an earlier release have no sizes yet. */
+  /** The tenant's usage, or null if its shards are being read, or its chunks from an earlier release have no sizes yet. */
   readonly usage: Usage | null;
   readonly limitBytes: number | null;
   readonly limitInodes: number | null;
@@ -73,7 +73,7 @@ export interface TenantNumbers {
 /** The tenants whose usage is being counted. With thousands of namespaces that outlasts many scrapes, which must not each start it again. */
 const counting = new WeakSet<Tenant>();
 
-/** null: it is being counted, and a later call gets the result. */
+/** The tenant's usage, or null if it is being counted, and a later call gets the result. */
 function usageOf(tenant: Tenant): Usage | null {
   if (counting.has(tenant)) return null;
   const unread = tenant.namespaces().filter(({ shard }) => shard.totals() === null);
@@ -119,7 +119,7 @@ function numbersOf(node: ViewedNode, tenant: Tenant): TenantNumbers {
 const requestsOf = ({ operations }: TenantNumbers): number =>
   Object.values(operations).reduce((sum, { latency }) => sum + latency.count, 0);
 
-/** The busiest first. */
+/** The tenants' figures, the busiest first. */
 export function tenantNumbers(node: ViewedNode): TenantNumbers[] {
   const all = [...node.tenants.values()].map((tenant) => numbersOf(node, tenant)).sort((a, b) => requestsOf(b) - requestsOf(a));
   const others = all.splice(TENANTS_MAX);
@@ -191,7 +191,7 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
   return [...problems, ...(cluster?.report.problems ?? [])].slice(0, PROBLEMS_MAX).map((problem) => problem.slice(0, TEXT_MAX_LENGTH));
 }
 
-/** For kiseki status. `tenant`: null for all. */
+/** The node's status for kiseki status. A null `tenant` selects all tenants. */
 export async function statusOf(node: ViewedNode, tenant: string | null): Promise<ResponseOf<"nodeStatus">> {
   const { totalBytes, freeBytes } = diskOf(node);
   const own = tenant === null ? undefined : node.tenants.get(tenant);
@@ -233,7 +233,7 @@ export interface Membership {
   readonly owners: readonly { readonly tenant: string; readonly owner: string | null }[];
 }
 
-/** For kiseki status on the node's host; null outside a cluster. */
+/** The node's name and the tenants' owners, for kiseki status on the node's host; null outside a cluster. */
 export function membershipOf({ monitor }: ViewedNode): Membership | null {
   const cluster = monitor.view();
   if (cluster === null) return null;

@@ -9,7 +9,7 @@ import { openPlace } from "#node/chunks/open-place.ts";
 import type { StoredAccess } from "#node/chunks/place-file.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "#node/chunks/store-records.ts";
 
-/** `chunks`: as in the cluster's file. @throws Error, one line; NodeError */
+/** Opens the records of the store that `chunks` names, as in the cluster's file. @throws Error, one line; NodeError */
 export async function openRecords(chunks: string, access: StoredAccess): Promise<{ records: StoreRecords } & AsyncDisposable> {
   if (parseChunksPlace(chunks) === null) return { records: directoryRecords(chunks), [Symbol.asyncDispose]: async () => undefined };
   const place = await openPlace(chunks, access);

@@ -3,7 +3,9 @@ import { forEachConcurrently } from "#common/async/concurrently.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { trailerFits } from "#node/chunks/trailer.ts";
 
-/** By the target's check. A chunk takes up to 4 MiB, or with "bytes" up to 12 MiB and three round trips. */
+/**
+ * The number of concurrent copies, by the target's check. A chunk takes up to 4 MiB, or with "bytes" up to 12 MiB and three round trips.
+ */
 const CHUNKS_AT_ONCE = { checksum: 8, bytes: 32 };
 
 /** Reads a stored chunk with its trailer; null if it is missing. `id` is in hexadecimal, here and below. */
@@ -27,9 +29,9 @@ export interface ChunkTarget {
 
 export interface ChunkCopyJob {
   readonly from: ReadChunk;
-  /** null only verifies the source. */
+  /** The copy's target, or null to verify only the source. */
   readonly to: ChunkTarget | null;
-  /** There may be many millions. */
+  /** The chunks to copy. There may be many millions. */
   readonly ids: Iterable<Uint8Array>;
   readonly stop: AbortSignal;
   /** Called for each id. `bytes` is 0 if nothing was copied. */

@@ -56,7 +56,7 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
   return { chunks: total, copiedBytes: progress.copiedBytes };
 }
 
-/** `isThere`: the store has the originals, which need only exist. */
+/** `isThere` says that the store has the originals, which need only exist. */
 function targetIn(store: ChunkStore, isThere: boolean): ChunkTarget {
   return {
     check: "bytes",

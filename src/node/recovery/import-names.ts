@@ -14,7 +14,7 @@ export class ImportedNames {
   readonly #stop: AbortSignal;
   readonly #recovered = new Map<string, ReadonlyMap<string, number>>();
 
-  /** `original`: the records of the cluster's store, if the directory was restored and so may not know all that happened there. */
+  /** `original` has the records of the cluster's store, if the directory was restored and so may not know all that happened there. */
   constructor(directory: DataDirectory, original: StoreRecords | null, stop: AbortSignal) {
     this.#directory = directory;
     this.#original = original;

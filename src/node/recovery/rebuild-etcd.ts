@@ -55,7 +55,7 @@ export interface RecoverReport {
   readonly missingChunks: number;
   /** Namespaces that came back empty, as <tenant>/<namespace>. */
   readonly missingNamespaces: readonly string[];
-  /** Empty for a recovery from disks. */
+  /** The restored backups. The list is empty for a recovery from disks. */
   readonly backups: RestoredMetadata["tenants"];
 }
 
@@ -88,7 +88,7 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
       await writePlace(directory.chunksPlace, { ...access, chunks: file.chunks, cluster: file.cluster });
     await keepShreds(file, etcd, directory);
     const prefix = prefixOf(file);
-    // They may be newer than the backup or the disks.
+    // The grants in etcd may be newer than the backup or the disks.
     await downloadGrants(etcd, prefix, directory.pki);
     await deleteRecords(etcd, prefix);
     await etcd.txn([], [{ remove: prefix, end: endOfPrefix(prefix) }]);

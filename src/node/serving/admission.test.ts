@@ -22,7 +22,7 @@ test("[NODE-1] connections before their hello have lower limits, from which a he
   expect(admission.refusal("10.0.0.0:9999")).toContain("address has reached its limit of 2048 connections without hello");
   admission.greeted("acme", "10.0.0.0:1");
   expect(admission.refusal("10.0.0.0:9999")).toBeNull();
-  // Its end frees no second place.
+  // The end of a greeted connection frees no second place.
   admission.left("10.0.0.0:1");
   expect(admission.refusal("10.0.0.0:9998")).not.toBeNull();
   for (let i = 2_048; i < 16_384; i++) admission.refusal(`10.0.0.${i >> 11}:${i}`);

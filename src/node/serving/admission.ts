@@ -19,7 +19,7 @@ const MEMORY_PART = 1 / 8;
 const ADDRESS_PART = 0.5;
 /** Share of all connections that one tenant may use. */
 const TENANT_PART = 0.75;
-/** At most one log line for each reason in this interval. */
+/** Each reason is logged at most once in this interval. */
 const LOG_EVERY_MS = 10_000;
 
 interface AdmissionLimits {
@@ -28,7 +28,7 @@ interface AdmissionLimits {
   readonly total: number;
 }
 
-/** "10.0.0.1:1234" without the port. */
+/** Strips the port from an address such as "10.0.0.1:1234". */
 function hostOf(remoteAddress: string): string {
   return remoteAddress.slice(0, remoteAddress.lastIndexOf(":"));
 }
@@ -66,7 +66,7 @@ export class AdmissionControl {
   readonly #pendingByHost = new Counts();
   #pendingTotal = 0;
   #total = 0;
-  /** By reason: the time of the last log line, and the rejections since. */
+  /** The time of each reason's last log line, and the rejections since. */
   readonly #logged = new Map<string, { atMs: number; since: number }>();
 
   constructor(log: (fields: object, message: string) => void, limits: PartialLimits = {}) {

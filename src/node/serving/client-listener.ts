@@ -160,7 +160,7 @@ export class ClientListener<Handler extends ClientHandler> {
     for (const [frames, handler] of [...this.#clients]) if (isMeant(handler)) frames.close(reason);
   }
 
-  /** Also closes the connections of expired issuers, since TLS checks the expiry only in its handshake. */
+  /** Closes the connections of ended grants, and of expired issuers, since TLS checks the expiry only in its handshake. */
   closeEndedGrants(): void {
     for (const [frames, handler] of [...this.#clients]) {
       const { peer } = frames.connection;

@@ -15,7 +15,7 @@ export function addressIn(request: object): string | null {
   return "ns" in request && typeof request.ns === "string" ? request.ns : null;
 }
 
-/** `client`: the connection's session, or the connection itself if it has none. `scope`: that of its grant. */
+/** `client` is the connection's session, or the connection itself if it has none. `scope` is the scope of its grant. */
 export function requestQueues(tenant: TenantQueue, client: object, scope?: Pick<GrantScope, "namespaces">): RequestQueues {
   const { namespaces } = tenant;
   const granted = scope && new Set(scope.namespaces.map(({ ns }) => ns));

@@ -9,13 +9,13 @@ import { MIB } from "#common/protocol/limits.ts";
 
 /** An idle node reports its uploads after this time. A recall of a node that is live but unreachable takes as long. */
 export const ALLOWANCE_VALID_MS = 20_000;
-/** For the uploads in flight at the end of that time, and for their report. */
+/** The extra time for the uploads in flight when an allowance expires, and for their report. */
 const RETURN_MS = 5_000;
 /** No allowance is given for this long after a recall, so that the request which needed the space gets it. */
 const PAUSE_MS = 1_000;
 const RECALL_RETRY_MS = 250;
 const FREE_PART = 1 / 2;
-/** Holds the largest chunk. With less, the owner takes the uploads itself. */
+/** The smallest allowance holds the largest chunk. With less, the owner takes the uploads itself. */
 const ALLOWANCE_MIN_BYTES = 8 * MIB;
 const ALLOWANCE_MAX_BYTES = 1_024 * MIB;
 /** Stands for all serial numbers, which are hexadecimal. */
@@ -25,7 +25,7 @@ const ALL = "*";
 export type RecallAllowance = () => Promise<boolean>;
 
 interface Allowance {
-  /** Of the grant; empty: the tenant's own credentials. */
+  /** The grant's serial number, or empty for the tenant's own credentials. */
   readonly serial: string;
   readonly bytes: number;
   readonly recall: RecallAllowance;
@@ -35,7 +35,7 @@ interface Allowance {
 }
 
 export class Allowances {
-  /** Of all allowances. */
+  /** The sum of all allowances. */
   bytes = 0;
   readonly #byId = new Map<number, Allowance>();
   readonly #bytesBySerial = new Map<string, number>();
@@ -58,7 +58,7 @@ export class Allowances {
     return bytes < ALLOWANCE_MIN_BYTES ? 0 : bytes;
   }
 
-  /** Returns its id, which is random because a holder may still return one of an earlier owner. */
+  /** Adds an allowance and returns its id, which is random because a holder may still return one of an earlier owner. */
   add(serial: string, bytes: number, recall: RecallAllowance): number {
     const id = 1 + Buffer.from(crypto.getRandomValues(new Uint8Array(6))).readUIntBE(0, 6);
     const expiry = setTimeout(() => this.end(id), ALLOWANCE_VALID_MS + RETURN_MS);

@@ -54,7 +54,7 @@ export async function unlessUnreadable<T>(read: () => MaybePromise<T[]>): Promis
 export class ChunkRecount {
   readonly #parts: RecountParts;
   #sizing: Promise<void> | null = null;
-  /** undefined before the first sizing, and null once writes wait no longer. */
+  /** The promise that writes wait for. It is undefined before the first sizing, and null once writes wait no longer. */
   #writesWait: Promise<void> | null | undefined;
   /** Shards that counted all their chunks and shared none, with their ChunkIndex.versionOf at that time. */
   readonly #selfContained = new WeakMap<Shard, number>();

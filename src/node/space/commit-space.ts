@@ -14,7 +14,7 @@ import type { Reservation, SpaceAccount } from "./space-account.ts";
 /** How the shard reports back. */
 export type CommitHooks = Pick<CommitRequest, "admit" | "onApplied">;
 
-/** null: there is no such quota. */
+/** The accounts that a commit is charged to. Each is null if there is no such quota. */
 interface Accounts {
   readonly ofNamespace: SpaceAccount | null;
   readonly ofTenant: SpaceAccount | null;

@@ -16,7 +16,7 @@ import type { Tenant } from "#node/tenant/tenant.ts";
 const OVERHEAD_PART = 1 / 16;
 /** A dirty file needs some 200 KiB of the tenant's credit, whatever its size. No credit is granted ahead from half of this. */
 const CREDIT_SLACK_BYTES = 64 * MIB;
-/** For uploads without credit, such as the data that a flush copies. */
+/** The slack for uploads without credit, such as the data that a flush copies. */
 const UPLOAD_SLACK_BYTES = 32 * MIB;
 /** Credit beyond a session's need is limited to this share of the rest. */
 const CREDIT_AHEAD_PART = 1 / 8;
@@ -66,7 +66,7 @@ export class GrantSpace {
     return this.#boundBytes === Number.POSITIVE_INFINITY ? this.#boundBytes : this.#freeBytes() - CREDIT_SLACK_BYTES;
   }
 
-  /** Negative if a quota has shrunk. */
+  /** The free bytes, which are negative if a quota has shrunk. */
   #freeBytes(): number {
     const { writers } = this.#grant;
     let freeBytes = this.#boundBytes;

@@ -54,7 +54,7 @@ export const limitsChangeSchema = z.strictObject({
   inodes: changedCount,
   namespaces: changedCount,
   ns: z.string().regex(NAMESPACE_NAME_PATTERN).optional(),
-  /** For a namespace that has no quota yet. Default: "all". */
+  /** The scope for a namespace that has no quota yet. The default is "all". */
   scope: z.enum(QUOTA_SCOPES).optional(),
 });
 export type LimitsChange = Readonly<z.infer<typeof limitsChangeSchema>> & {
@@ -119,7 +119,7 @@ export class LimitsStore {
     this.#scopes = new ReloadedFile(directory.quotaScopes, SCOPES_FORMAT);
   }
 
-  /** For kiseki status; null: the file is in force. */
+  /** The problem that kiseki status shows, or null if the file is in force. */
   get problem(): string | null {
     this.#look();
     const { failure, value } = this.#file;

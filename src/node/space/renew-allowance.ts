@@ -17,7 +17,7 @@ export interface RenewalParts {
   readonly sessions: Pick<Sessions, "find">;
 }
 
-/** `nodes`: the number of nodes that may ask. @throws NodeError */
+/** `holder.nodes` is the number of nodes that may ask. @throws NodeError */
 export async function renewAllowance(
   parts: RenewalParts,
   tenant: Tenant,

@@ -48,7 +48,10 @@ import { SpaceCredits } from "./space-credits.ts";
 
 /** Credit beyond a session's need is limited to this share of the free space. */
 const CREDIT_AHEAD_PART = 1 / 8;
-/** For each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a commit. */
+/**
+ * The headroom for each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a
+ * commit.
+ */
 const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
 /** A flush may copy stored data into its chunks, beyond its credit in a namespace. Accepted writes must not fail for that. */
 const COPIED_MAX_BYTES = 4 * MIB;
@@ -65,13 +68,13 @@ const UNBOUNDED: DiskSpace = { totalBytes: Number.POSITIVE_INFINITY, freeBytes: 
 /** The sessions with exclusive leases, counted once for each namespace. */
 export interface BufferingSessions {
   count(): number;
-  /** Resolves when they have flushed, or their leases have expired. */
+  /** Resolves when the sessions have flushed, or their leases have expired. */
   recall(): Promise<void>;
 }
 
 /** Space reserved for a write in flight. Call `stored` or `failed`. `failed` does nothing after `stored`. */
 export interface Reservation {
-  /** The session's credit covered all of it. */
+  /** Whether the session's credit covered the whole reservation. */
   readonly isPromised: boolean;
   stored(): void;
   failed(): void;
@@ -87,12 +90,12 @@ type Disk = Pick<ChunkStore, "space" | "promised" | "isOwnDisk">;
 type CreditBound = (neededBytes: number) => number | Promise<void>;
 
 interface Wanted extends Partial<Growth> {
-  /** Of an upload. */
+  /** The size of an upload. */
   readonly chunkBytes?: number;
-  /** Of stored chunks that a commit adds to a namespace. */
+  /** The size of stored chunks that a commit adds to a namespace. */
   readonly uploadedBytes?: number;
   readonly isBuffered?: boolean;
-  /** An allowance covers it, and ends only after this reservation. */
+  /** Whether an allowance covers the write, and ends only after this reservation. */
   readonly isAllowed?: boolean;
 }
 
@@ -101,7 +104,7 @@ export class SpaceAccount {
   readonly allowances = new Allowances();
   /** performance.now() when a session was last refused space that the disk and the limit could have held. */
   refusedAtMs = Number.NEGATIVE_INFINITY;
-  /** For errors, such as "tenant acme". */
+  /** The account's name in errors, such as "tenant acme". */
   readonly #label: () => string;
   readonly #chunks: Disk;
   readonly #metadataDisk: () => DiskSpace;

@@ -10,9 +10,9 @@ export class SpaceCredits {
   readonly #disk: PromisedBytes;
   /** Credit by session id. */
   readonly #held = new Map<string, number>();
-  /** By session id: credit that other changes than writes have used. The session still counts on it, so its writes may overdraw as much. */
+  /** Each session's credit that other changes than writes have used. The session still counts on it, so its writes may overdraw as much. */
   readonly #diverted = new Map<string, number>();
-  /** Of all sessions. */
+  /** The credit of all sessions. */
   bytes = 0;
   /** Sessions of the previous run that have not declared their credit yet. */
   readonly #awaited = new Set<string>();
@@ -41,7 +41,7 @@ export class SpaceCredits {
     return this.#awaited.size === 0 || this.#awaited.has(session.toHex()) ? null : this.#allDeclared.promise;
   }
 
-  /** True from the session's first request for credit until its end. */
+  /** Returns true from the session's first request for credit until its end. */
   has(session: Uint8Array): boolean {
     return this.#held.has(session.toHex());
   }
@@ -85,7 +85,7 @@ export class SpaceCredits {
     const key = session.toHex();
     const held = this.#held.get(key);
     if (held === undefined) {
-      // It has ended meanwhile.
+      // The session has ended meanwhile.
       this.#disk.bytes -= bytes;
       return;
     }

@@ -151,7 +151,7 @@ export class SpareSpace {
     work.loans = others;
   }
 
-  /** Also drops the loans that have expired. */
+  /** Returns the tenant's state, and drops the loans that have expired. */
   #workOf(tenant: Tenant): Work {
     const work = this.#work.getOrInsertComputed(tenant, () => ({ loans: [], settledAtMs: 0, recall: null }));
     work.loans = work.loans.filter(({ session, endMs }) => !session.ended && performance.now() < endMs);

@@ -20,7 +20,7 @@ export const READ_AT_ONCE_MAX = 16;
 type AwaitSizes = (shard: EngineShard) => Promise<void> | null;
 
 interface Counted extends Usage {
-  /** By performance.now(); 0 while the shard is readable. */
+  /** The performance.now() of the next attempt to read the shard, or 0 while it is readable. */
   retryAtMs: number;
 }
 
@@ -84,7 +84,7 @@ export class TenantUsage {
     if (shard.beforeChange(markStale)) this.#stale.delete(shard);
   }
 
-  /** After a promise, call it again. */
+  /** Updates a shard's count. If it returns a promise, call it again after that resolves. */
   #update(shard: EngineShard, counted: Counted, awaitSizes: AwaitSizes): Promise<unknown> | null {
     if (counted.retryAtMs > 0 && performance.now() < counted.retryAtMs) return null;
     try {
@@ -111,7 +111,7 @@ export class TenantUsage {
   }
 
   #failed(shard: EngineShard, counted: Counted, error: unknown): void {
-    // Its namespace was deleted meanwhile.
+    // The shard's namespace was deleted meanwhile.
     if (!this.#counted.has(shard)) return;
     if (!(error instanceof NodeError) || (error.code !== "damaged" && error.code !== "io")) throw error;
     if (counted.retryAtMs === 0) this.#parts.onUnreadable(shard, error);

@@ -5,7 +5,7 @@ import { TestNode } from "#node/testing/node.ts";
 
 const ns = "default";
 const puts = [{ key: inodeKey(5), link: 0, chunks: [], value: new Uint8Array(1) }];
-/** Enough for the response to a request that does not wait. */
+/** These round trips are enough for the response to a request that does not wait. */
 const ROUND_TRIPS = 20;
 
 test("[SHARE-2] a probe for an applied delta waits for that delta's recalls", async () => {

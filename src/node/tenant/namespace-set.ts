@@ -118,7 +118,7 @@ export class NamespaceSet {
     this.#parts.usage.remove(shard);
   }
 
-  /** Without the retired ones. */
+  /** The number of namespaces, without the retired ones. */
   get count(): number {
     return this.#live.size;
   }
@@ -132,7 +132,7 @@ export class NamespaceSet {
     return [...this.#live.keys()].sort();
   }
 
-  /** Those of the retired namespaces too. */
+  /** The original names of all namespaces, including the retired ones. */
   originalNames(): string[] {
     return [...this.#live.keys(), ...[...this.#retired.values()].map(({ namespace }) => namespace)];
   }

@@ -22,7 +22,7 @@ interface RegistryParts extends FencedStores {
 }
 
 export class TenantRegistry {
-  /** Shared with the other parts of the node. */
+  /** The tenants by name, shared with the other parts of the node. */
   readonly byName: Map<string, Tenant>;
   readonly #parts: RegistryParts;
   /** Tenants that are being created. */

@@ -1,4 +1,4 @@
-/** For tests: a storage node on a free port with a data directory of its own, and clients of it. */
+/** Gives tests a storage node on a free port with a data directory of its own, and clients of it. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";

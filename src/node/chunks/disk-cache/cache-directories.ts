@@ -21,9 +21,9 @@ export const START_WAIT_MS = 2_000;
 const REMOVAL_ATTEMPTS = 8;
 
 export interface CacheSettings {
-  /** 0 disables the cache. */
+  /** The cache's size limit. 0 disables the cache. */
   readonly maxBytes: number;
-  /** Absolute paths. Empty: the data directory. */
+  /** The absolute paths of the cache disks. An empty list selects the data directory. */
   readonly disks: readonly string[];
   /** Tells the nodes of one host apart. */
   readonly node: string;
@@ -58,7 +58,10 @@ export async function createCacheDirectory(path: string): Promise<void> {
   }
 }
 
-/** False if the disk refuses. The next start tries again. It uses one thread, for a time that no deadline could bound. */
+/**
+ * Deletes a tree. Returns false if the disk refuses. The next start tries again. It uses one thread, for a time that no deadline could
+ * bound.
+ */
 export async function removeTree(path: string): Promise<boolean> {
   try {
     for (let attempt = 0; attempt < REMOVAL_ATTEMPTS; attempt++) {

@@ -31,7 +31,7 @@ export function blocksAround(offset: number, end: number, objectBytes: number): 
   return { start: offset - (offset % BLOCK_BYTES), end: Math.min(objectBytes, Math.ceil(end / BLOCK_BYTES) * BLOCK_BYTES) };
 }
 
-/** `blocks`: whole blocks of an object, from its byte `start` on. */
+/** Whether `blocks` match their checksums. They are whole blocks of an object, from its byte `start` on. */
 export function sumsFit(sums: Buffer, start: number, blocks: Uint8Array): boolean {
   for (let at = 0; at < blocks.length; at += BLOCK_BYTES) {
     const expected = sums.readUInt32BE(((start + at) / BLOCK_BYTES) * SUM_BYTES);

@@ -18,7 +18,7 @@ const newDirectory = () => mkdtempSync(join(top, "disk-"));
 const filesIn = (directory: string) => (existsSync(join(directory, "acme")) ? readdirSync(join(directory, "acme")).sort() : []);
 const firstByte = async (cache: ChunkCache, name: string) => (await cache.get(`acme/${name}`, 0, 1))?.bytes[0];
 
-/** As in a chunk server, which has no index. */
+/** Opens the cache as in a chunk server, which has no index. */
 function serverOf({ index }: NodeCache): ChunkCache {
   return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new CacheReader(index.layout), index.maxBytes);
 }

@@ -10,7 +10,7 @@ const SPACE_CHECK_MS = 5_000;
 
 /** One process's access to the index. */
 export interface CacheLedger {
-  /** False if the object is certainly not cached. */
+  /** Returns false if the object is certainly not cached. */
   mayHave(key: string): boolean;
   /** Frees space for a file. After true, only the caller writes it, and must call `written`. */
   reserve(key: string, bytes: number): Promise<boolean>;
@@ -24,7 +24,7 @@ export interface CacheLedger {
 
 interface Write {
   readonly bytes: number;
-  /** False once the object was dropped. */
+  /** Whether the object should still be cached. It is false once the object was dropped. */
   isWanted: boolean;
 }
 

@@ -8,7 +8,7 @@ import { DiskStallError, StallWatch } from "#common/process/system/stall-watch.t
 
 export class DiskGuard {
   readonly #watch: StallWatch;
-  /** Pending while the disk hangs. */
+  /** A promise that is pending while the disk hangs. */
   #stall: PromiseWithResolvers<void> | null = null;
   readonly #waiters = new Set<(error: DiskStallError) => void>();
 

@@ -20,7 +20,7 @@ const KEPT_IDLE_MS = 5_000;
 interface Range {
   readonly start: number;
   readonly end: number;
-  /** Its memory is not pooled. */
+  /** The result of reading the range. Its memory is not pooled. */
   readonly part: Promise<ObjectPart | null>;
 }
 
@@ -40,17 +40,17 @@ export class RangeReads {
   readonly #cacheBytes: number;
   readonly #onEarned: (name: string) => void;
   readonly #inFlight = new Map<string, Set<Range>>();
-  /** The least recently read first. */
+  /** The demand for each object, the least recently read first. */
   readonly #demands = new Map<string, Demand>();
   /** Kept, because a new iterator would first scan all slots that earlier deletions have emptied. */
   #oldest: Iterator<string, undefined> | null = null;
   #demandedBytes = 0;
-  /** The oldest first. */
+  /** The kept pieces, the oldest first. */
   #pieces: Piece[] = [];
   #keptBytes = 0;
   #expiry: ReturnType<typeof setTimeout> | null = null;
 
-  /** `onEarned`: the object should be cached now. */
+  /** `onEarned` is called when an object should be cached. */
   constructor(objects: Pick<ObjectDirectory, "get">, cacheBytes: number, onEarned: (name: string) => void) {
     this.#objects = objects;
     this.#cacheBytes = cacheBytes;
@@ -145,7 +145,7 @@ function weightOf({ bytes }: Piece): number {
   return Math.max(bytes.length, REQUEST_BYTES);
 }
 
-/** From the first byte that no piece has to the end of the last such byte. */
+/** The span from the first byte that no piece has to the end of the last such byte. */
 function missingSpan(pieces: readonly Piece[], totalBytes: number): [number, number] {
   const sorted = pieces.toSorted((a, b) => a.start - b.start);
   let [from, to] = [0, totalBytes];

@@ -29,7 +29,7 @@ import { ANY_TIME_MS, type ChunkNames, type EndDeletion, numberedName } from "..
 import type { DeletionNotices } from "./deletion-notices.ts";
 import { EndedDeletions } from "./ended-deletions.ts";
 
-/** Between attempts to remove marks, as while etcd or the disk is full. */
+/** The delay between attempts to remove marks, as while etcd or the disk is full. */
 const UNMARK_RETRY_MS = 5_000;
 
 /** One tenant's marks and name numbers. A change is durable when it resolves, with a revision that nobody had seen before the call. */
@@ -42,21 +42,21 @@ export interface FenceLedger {
   marks(): Promise<{ readonly ids: readonly string[]; readonly revision: number }>;
   mark(ids: readonly string[]): Promise<number>;
   unmark(ids: readonly string[]): Promise<number>;
-  /** Also removes the mark. */
+  /** Gives a chunk a new name number, and removes its mark. */
   rename(id: string, number: number): Promise<number>;
 }
 
 /** The ledgers of all tenants of a node. */
 export interface FenceLedgers {
-  /** The latest that this node has seen. */
+  /** The latest revision that this node has seen. */
   readonly revision: number;
-  /** The name numbers at that revision, by hexadecimal id. */
+  /** The name numbers at `revision`, by hexadecimal id. */
   renamedChunks(tenant: string): ReadonlyMap<string, number>;
-  /** Only for the tenant's owner. */
+  /** The tenant's ledger, which only the tenant's owner may use. */
   ledgerOf(tenant: string): FenceLedger;
 }
 
-/** The tenant's part. */
+/** The tenant's side of the fence. */
 interface FenceUser {
   isReferenced(id: string): Promise<boolean>;
   /** An object may be left under a former name. */
@@ -67,7 +67,7 @@ interface Mark {
   readonly id: string;
   /** The batches that may still delete the chunk. */
   batches: number;
-  /** It never ends by itself, and its notice stays. */
+  /** Whether the mark never ends by itself, and its notice stays. */
   isLasting: boolean;
 }
 

@@ -54,7 +54,7 @@ export class DeletionNotices {
   async read(): Promise<Map<string, number>> {
     const numbers = new Map<string, number>();
     for (const notice of await this.#records.names(this.#prefix)) {
-      // That of another tenant, whose name continues with a dot.
+      // Such a notice belongs to another tenant, whose name continues with a dot.
       if (notice.includes(".", this.#prefix.length)) continue;
       for (const line of Buffer.from((await this.#records.get(notice)) ?? [])
         .toString()

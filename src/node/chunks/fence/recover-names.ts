@@ -50,7 +50,7 @@ export async function recoverNames(
   return new Map([...numbers].filter(([, number]) => number > 0));
 }
 
-/** False if the chunk must keep its name, because a copy is impossible. */
+/** Copies a chunk. Returns false if the chunk must keep its name, because a copy is impossible. */
 async function copy(source: ChunkStore, target: ChunkStore, id: Uint8Array): Promise<boolean> {
   try {
     const { bytes, release } = await source.get(id, 0, SEALED_CHUNK_MAX_BYTES);
@@ -64,8 +64,9 @@ async function copy(source: ChunkStore, target: ChunkStore, id: Uint8Array): Pro
 }
 
 /**
- * The same for a single node's directory. A "copied" one has current metadata, and can lack only the original's last deletions, so the
- * store is listed only if there are any. @throws NodeError
+ * Recovers the chunk names for a single node's directory. A "copied" one has current metadata, and can lack only the original's last
+ * deletions, so the store is listed only if there are any.
+ * @throws NodeError
  */
 export async function recoverOwnNames(
   ledger: OwnLedger,

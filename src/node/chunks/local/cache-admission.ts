@@ -24,7 +24,7 @@ const SAMPLE_EVERY = 16;
 
 export class CacheAdmission {
   readonly #slots = new Uint8Array(SLOTS);
-  /** Of the reads of filled parts. */
+  /** The hit ratio of the reads of filled parts. */
   #hitRatio = 1;
 
   /** Records a read of a chunk from `offset`. Returns whether it should use the page cache. */

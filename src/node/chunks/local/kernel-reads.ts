@@ -5,7 +5,7 @@
 import { AioContext } from "#ffi/libc/aio.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 
-/** Above the node's disk slots (src/node/datadir/disk/disk-slots.ts), which limit its concurrent reads. */
+/** This limit is above the node's disk slots (src/node/datadir/disk/disk-slots.ts), which limit its concurrent reads. */
 const READS_MAX = 64;
 
 interface Read {
@@ -45,7 +45,7 @@ class KernelReads {
   };
 }
 
-/** undefined: not needed so far. null: the system has no AIO for this process. */
+/** The process's AIO reads: undefined until they are needed, or null if the system has no AIO for this process. */
 let reads: KernelReads | null | undefined;
 
 function open(): KernelReads | null {

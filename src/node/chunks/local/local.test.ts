@@ -72,7 +72,7 @@ test.each([40_000, 110_000, CHUNK_MAX_BYTES / 4])("a chunk of %i bytes enters th
   const isCached = () => Number.parseInt(Bun.spawnSync(["fincore", "--noheadings", "--output", "PAGES", path]).stdout.toString(), 10) > 0;
   const cached = [isCached()];
   for (let i = 0; i < 2; i++) {
-    // As a mount does, which knows the header.
+    // The read skips the header, as a mount does, which knows it.
     const part = await store.get(ID, CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES);
     expect(Buffer.from(body.subarray(CHUNK_HEADER_BYTES)).equals(part.bytes)).toBeTrue();
     cached.push(isCached());

@@ -23,22 +23,22 @@ interface OpenFile {
   /** Descriptors without and with O_DIRECT, each opened on demand. */
   fd: number | null;
   directFd: number | null;
-  /** null unless the files are shared. */
+  /** The file's inode number, or null unless the files are shared. */
   readonly inode: bigint | null;
   isIdle: boolean;
   readers: number;
-  /** Evicted from the map. The last reader closes it. */
+  /** Whether the file was evicted from the map. The last reader closes it. */
   dropped: boolean;
 }
 
 export class OpenFiles {
   readonly #max: number;
-  /** Least recently used first. */
+  /** The open files, least recently used first. */
   readonly #files = new Map<string, OpenFile>();
   readonly #isShared: boolean;
   #idleTimer: ReturnType<typeof setTimeout> | null = null;
 
-  /** `isShared`: another process deletes and replaces the files, so nobody calls `drop`. */
+  /** `isShared` says that another process deletes and replaces the files, so nobody calls `drop`. */
   constructor(max = OPEN_DEFAULT, { isShared = false } = {}) {
     this.#max = max;
     this.#isShared = isShared;
@@ -171,7 +171,7 @@ function bufferedFd(file: OpenFile): number {
   return file.fd;
 }
 
-/** null: it failed, perhaps because the filesystem lacks O_DIRECT. An ordinary open reports any other cause. */
+/** Returns null if the open fails, perhaps because the filesystem lacks O_DIRECT. An ordinary open reports any other cause. */
 function tryOpenDirect(path: string): number | null {
   try {
     return openSync(path, DIRECT_FLAGS);

@@ -13,7 +13,7 @@ export interface Place {
   readonly kind: "directory" | "prefix";
   /** A path or a URL. */
   readonly name: string;
-  /** null at the root of the filesystem or bucket. */
+  /** The enclosing place, or null at the root of the filesystem or bucket. */
   parent(): Place | null;
   child(name: string): Place;
   /** The names of the places directly below. */

@@ -3,7 +3,7 @@ import type { Place } from "../nesting/place.ts";
 import type { ObjectDirectory } from "./object-directory.ts";
 
 export interface ObjectPlace {
-  /** For ../nesting/rules.ts. Absent for a kind of store that can hold no backup. */
+  /** The place as ../nesting/rules.ts sees it. It is absent for a kind of store that can hold no backup. */
   readonly nesting?: Place;
   /** Reads a short write-once text, by default the place's ownership mark; null if it is absent. @throws NodeError */
   mark(name?: string): Promise<string | null>;

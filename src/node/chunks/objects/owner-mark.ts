@@ -5,7 +5,7 @@ import { requireFreeForStore } from "../nesting/rules.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 import { MARK_WITH_CLAIMS } from "./object-records.ts";
 
-/** null: the place belongs to no cluster. */
+/** The cluster that owns the place, or null if none does. */
 export async function ownerOf(place: ObjectPlace): Promise<string | null> {
   const text = await place.mark();
   if (text === null) return null;

@@ -7,7 +7,7 @@ import { accessSchema, type StoredAccess } from "../place-file.ts";
 
 const fileSchema = z.record(z.string(), accessSchema);
 
-/** By tenant. @throws Error, one line: corrupt */
+/** Reads how each store is reached, by tenant. @throws Error, one line: corrupt */
 export function readAccess(path: string): Map<string, StoredAccess> {
   if (!existsSync(path)) return new Map();
   try {

@@ -26,7 +26,7 @@ export class ObjectChunkStores implements ChunkStores {
   readonly #slots = new StoreSlots();
   readonly #promised = { bytes: 0 };
 
-  /** `cache`: null to read the store directly. `places`: null if all tenants are in `place`. */
+  /** `cache` is null to read the store directly. `places` is null if all tenants are in `place`. */
   constructor(place: ObjectPlace, cache: ChunkCache | null, places: TenantPlaces | null = null) {
     this.#places = places;
     this.#place = place;

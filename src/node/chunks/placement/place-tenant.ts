@@ -71,7 +71,7 @@ async function isGuest(directory: DataDirectory, main: ObjectPlace, { chunks }: 
   return claim !== null && claim !== "corrupt" && claim.home !== (await new DirectoryTimeline(directory).home());
 }
 
-/** For an import: tenants that `from` has placed stay in their stores under the main store of `to`. @throws Error, one line; NodeError */
+/** In an import, tenants that `from` has placed stay in their stores under the main store of `to`. @throws Error, one line; NodeError */
 export async function carryPlacements(from: DataDirectory, to: DataDirectory): Promise<void> {
   if (readPlace(from.chunksPlace) === null) return;
   for (const [tenant, access] of readAccess(from.stores)) {

@@ -32,7 +32,10 @@ export class PlacedObjects implements ObjectDirectory {
     return objects;
   }
 
-  /** Also afterwards, because the request's retries may have outlasted a gateway's failover. */
+  /**
+   * Checks the store's presence before a request and also afterwards, because the request's retries may have outlasted a gateway's
+   * failover.
+   */
   async #checked<T>(finding: Promise<ObjectDirectory>, request: (objects: ObjectDirectory) => Promise<T>): Promise<T> {
     const result = await request(await this.#present(finding));
     await this.#presence().requireRecent();

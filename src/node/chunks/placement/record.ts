@@ -8,7 +8,10 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 
 const recordSchema = z.strictObject({
-  /** null for the main store. Another store also holds `token`, which distinguishes it from a pool or bucket of the same name elsewhere. */
+  /**
+   * The tenant's store, or null for the main store. Another store also holds `token`, which distinguishes it from a pool or bucket of the
+   * same name elsewhere.
+   */
   store: z.strictObject({ chunks: z.string(), token: z.string() }).nullable(),
 });
 export type PlacementRecord = z.infer<typeof recordSchema>;
@@ -22,7 +25,7 @@ export function tokenName(tenant: string): string {
   return `_placement/${tenant}.token`;
 }
 
-/** null: not decided yet. @throws NodeError */
+/** The tenant's placement, or null if it is not decided yet. @throws NodeError */
 export async function readRecord(main: ObjectPlace, tenant: string): Promise<PlacementRecord | null> {
   const text = await main.mark(recordName(tenant));
   if (text === null) return null;

@@ -28,7 +28,7 @@ export class StorePresence {
     else if (ageMs > VALID_MS / 2) this.#check().catch(() => undefined);
   }
 
-  /** Resolves if it still is after this call. @throws NodeError */
+  /** Resolves if the store is still present after this call. @throws NodeError */
   async requireNow(): Promise<void> {
     await this.#running;
     await this.#check();

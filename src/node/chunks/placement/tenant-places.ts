@@ -15,10 +15,10 @@ export class TenantPlaces {
   readonly #main: ObjectPlace;
   readonly #accessFile: string;
   readonly #byTenant = new Map<string, Promise<ObjectPlace>>();
-  /** By address and access: tenants in one store share its connections. */
+  /** The open stores, by address and access: tenants in one store share its connections. */
   readonly #opened = new Map<string, Promise<ObjectPlace>>();
   readonly mainPresence: StorePresence;
-  /** Of the tenants in other stores. */
+  /** The presence checks of the tenants in other stores. */
   readonly #presences = new Map<string, StorePresence>();
   #isClosed = false;
 
@@ -37,7 +37,7 @@ export class TenantPlaces {
     );
   }
 
-  /** Of the tenant's store, once `of` has found it. */
+  /** The presence check of the tenant's store, once `of` has found it. */
   presenceOf(tenant: string): StorePresence {
     return this.#presences.get(tenant) ?? this.mainPresence;
   }
@@ -65,7 +65,7 @@ export class TenantPlaces {
     return place;
   }
 
-  /** All but the main store. */
+  /** Closes all but the main store. */
   async close(): Promise<void> {
     this.#isClosed = true;
     await Promise.allSettled([...this.#opened.values()].map(async (place) => await (await place).close()));

@@ -2,11 +2,11 @@
 
 export interface RadosPlace {
   readonly pool: string;
-  /** As client.NAME. */
+  /** The Ceph user, as client.NAME. */
   readonly user: string;
-  /** null uses librados' search path. */
+  /** The Ceph configuration file, or null for librados' search path. */
   readonly conf: string | null;
-  /** true: authentication and encryption are as the configuration says, and may be off. */
+  /** If true, authentication and encryption are as the configuration says, and may be off. */
   readonly insecure?: boolean | undefined;
 }
 

@@ -60,7 +60,7 @@ function pump(): void {
   setImmediate(pump);
 }
 
-/** null: there is no such object. @throws RadosError */
+/** The operation's outcome, or null if there is no such object. @throws RadosError */
 async function resultOf(call: string, operation: RadosOperation): Promise<RadosOutcome | null> {
   const response = await new Promise<RadosOutcome>((resolve) => {
     pending.push({ operation, resolve });
@@ -128,7 +128,7 @@ const statsSchema = z.object({
   pools: z.array(z.object({ name: z.string(), stats: z.object({ max_avail: z.number(), stored: z.number() }) })),
 });
 
-/** From `ceph df`, which accounts for the pool's replication. */
+/** The pool's space from `ceph df`, which accounts for the pool's replication. */
 function space(): RadosResult["space"] {
   const { pools } = statsSchema.parse(JSON.parse(cluster?.monCommand({ prefix: "df", format: "json" }) ?? "{}"));
   const stats = pools.find(({ name }) => name === poolName)?.stats;

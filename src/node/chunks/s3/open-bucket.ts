@@ -22,7 +22,7 @@ function endpointFromEnvironment(): string | null {
   for (const name of ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]) {
     const value = process.env[name];
     if (!value) continue;
-    // Not quoted: it may hold a password.
+    // The value is not quoted: it may hold a password.
     if (!ENDPOINT_PATTERN.test(value)) throw new Error(`${name}: expected http(s)://HOST[:PORT]; correct it, or give --s3-endpoint`);
     return value;
   }

@@ -7,7 +7,7 @@ import { isRemoteHttp } from "#common/config/loopback.ts";
 
 export interface S3Bucket {
   readonly bucket: string;
-  /** As https://s3.example:9000; null: Amazon's. */
+  /** The endpoint, such as https://s3.example:9000, or null for Amazon's. */
   readonly endpoint: string | null;
   readonly region: string;
 }
@@ -16,14 +16,17 @@ export interface S3Bucket {
 const DNS_LABEL = /^[a-z0-9][a-z0-9-]*[a-z0-9]$/;
 const REDIRECT_STATUSES = new Set([301, 302, 307, 308]);
 
-/** Ends with a slash. */
+/** The bucket's URL, which ends with a slash. */
 export function bucketUrl({ bucket, endpoint, region }: S3Bucket): string {
   if (endpoint !== null) return `${endpoint.replace(/\/+$/, "")}/${bucket}/`;
   const host = `s3.${region}.amazonaws.com${region.startsWith("cn-") ? ".cn" : ""}`;
   return DNS_LABEL.test(bucket) ? `https://${bucket}.${host}/` : `https://${host}/${bucket}/`;
 }
 
-/** null: no redirect, or one that would send the request unencrypted where the operator has not allowed it. */
+/**
+ * A redirect's target. It is null without a redirect, and for one that would send the request unencrypted where the operator has not
+ * allowed it.
+ */
 export function redirectTarget(from: URL, status: number, headers: Headers): URL | null {
   const location = headers.get("location");
   const target = location !== null && REDIRECT_STATUSES.has(status) ? URL.parse(location, from.href) : null;

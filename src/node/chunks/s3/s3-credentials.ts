@@ -62,7 +62,11 @@ function profileName(): string {
   return process.env.AWS_PROFILE ?? "default";
 }
 
-/** null: the profile has no keys. AWS's own reader would accept a file that others can read, and fail on a byte order mark. @throws Error, one line */
+/**
+ * The keys in a credentials file, or null if the profile has no keys. AWS's own reader would accept a file that others can read, and fail
+ * on a byte order mark.
+ * @throws Error, one line
+ */
 function readFile(path: string): S3Keys | null {
   const stats = statSync(path, { throwIfNoEntry: false });
   if (stats === undefined) throw new Error(`${path}: no such S3 credentials file`);

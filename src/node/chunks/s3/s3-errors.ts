@@ -68,7 +68,7 @@ export function embeddedRefusal(code: string): S3Refusal {
   return { status: code === "AccessDenied" ? 403 : isThrottling(code) ? 503 : 500, code, region: null };
 }
 
-/** null for a success. A store that fails after its first response byte reports the error with status 200. */
+/** The error in a response, or null for a success. A store that fails after its first response byte reports the error with status 200. */
 export function refusalOf(method: string, response: HttpResponse): S3Refusal | null {
   const { status, headers, bytes } = response;
   // An object's content is a client's choice, and may look like an error.
@@ -80,10 +80,10 @@ export function refusalOf(method: string, response: HttpResponse): S3Refusal | n
   return { status, code: reported?.Code ?? "", region: isWrongRegion ? region : null };
 }
 
-/** Only these say that an object is gone. A 404 also comes for a missing bucket, and from a gateway. */
+/** Only these codes say that an object is gone. A 404 also comes for a missing bucket, and from a gateway. */
 export const MISSING_CODES = ["NoSuchKey", "NoSuchVersion"];
 
-/** For a GET of an object that may be missing. Its response has status 404 then. */
+/** The request options for a GET of an object that may be missing. Its response has status 404 then. */
 export const OBJECT_OR_MISSING = { expectedCodes: MISSING_CODES, isValid: isObject };
 
 /** A gateway has no route to the store. */
@@ -102,7 +102,7 @@ const TIMEOUT_STATUSES = new Set([408, 499]);
  */
 const REFUSED_LATE_MS = 120_000;
 
-/** For how long after this response the store may still execute the request (../fence/deletion-fence.ts). */
+/** How long after this response the store may still execute the request (../fence/deletion-fence.ts). */
 export function lateMsOf(refusal: S3Refusal): number {
   const { status, code } = refusal;
   if (isThrottling(code) || status === 429 || status === 409 || isLostRoute(refusal)) return REFUSED_LATE_MS;
@@ -111,14 +111,14 @@ export function lateMsOf(refusal: S3Refusal): number {
 
 /** Amazon's and Ceph's code for a body that does not match its checksum header, and MinIO's. */
 export const CHECKSUM_MISMATCH_CODES = ["BadDigest", "XAmzContentChecksumMismatch"];
-/** Stores use these when they require a checksum header, but also for other faults of a request. */
+/** Stores use these codes when they require a checksum header, but also for other faults of a request. */
 const LACKING_CHECKSUM_CODES = new Set(["InvalidRequest", "InvalidArgument", "MissingContentMD5"]);
 
 export function mayLackChecksum({ status, code }: S3Refusal): boolean {
   return status === 400 && LACKING_CHECKSUM_CODES.has(code);
 }
 
-/** 409: the request has met another one for its object, which may yet fail. */
+/** The statuses of transient failures. 409 means that the request has met another one for its object, which may yet fail. */
 const TRANSIENT_STATUSES = new Set([...TIMEOUT_STATUSES, 409, 429]);
 const TRANSIENT_CODES = new Set([
   // The body was corrupted or truncated in transit.
@@ -166,7 +166,7 @@ export function isAuthFailure({ status, code }: S3Refusal): boolean {
 export class S3RefusedError extends NodeError {
   readonly refusal: S3Refusal;
 
-  /** `isRead`: the request was the GET of an object. */
+  /** `isRead` says that the request was the GET of an object. */
   constructor(store: string, refusal: S3Refusal, isRead: boolean) {
     super(
       isFull(refusal) ? "no_space" : "io",

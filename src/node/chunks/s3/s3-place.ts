@@ -12,11 +12,11 @@ import { IF_ABSENT, PRECONDITION_FAILED, S3Uploads } from "./s3-uploads.ts";
 export class S3Place implements ObjectPlace {
   readonly nesting: Place;
   readonly #client: S3Client;
-  /** Ends with a slash, unless it is empty. */
+  /** The key prefix, which ends with a slash, unless it is empty. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
 
-  /** `prefix`: without slashes at its ends; may be empty. */
+  /** `prefix` has no slashes at its ends, and may be empty. */
   constructor(client: S3Client, prefix: string) {
     this.#client = client;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
@@ -32,7 +32,7 @@ export class S3Place implements ObjectPlace {
   async setMark(text: string, name = MARK_NAME): Promise<void> {
     const request = { key: `${this.#prefix}${name}`, body: Buffer.from(text) };
     const { status } = await this.#uploads.put({ ...request, headers: IF_ABSENT, expected: [PRECONDITION_FAILED, NOT_IMPLEMENTED] });
-    // The same as on stores that ignore the condition: callers read before and after, and `tenant place` refuses both kinds.
+    // A plain PUT acts as on stores that ignore the condition: callers read before and after, and `tenant place` refuses both kinds.
     if (status === NOT_IMPLEMENTED) await this.#uploads.put(request);
   }
 

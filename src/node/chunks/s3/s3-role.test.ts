@@ -1,4 +1,4 @@
-/** Against a server on loopback that speaks the protocols of AWS's metadata services, which exist only there. */
+/** These tests run against a server on loopback that speaks the protocols of AWS's metadata services, which exist only there. */
 import { afterEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -31,7 +31,7 @@ export class S3Role {
   #known: { readonly keys: S3Keys; readonly endMs: number } | null = null;
   #failure = "";
   #asking: Promise<void> = Promise.resolve();
-  /** performance.now() */
+  /** The performance.now() from which credentials may be requested again. */
   #nextAskMs = 0;
 
   constructor(region?: string) {
@@ -84,7 +84,7 @@ export class S3Role {
   }
 }
 
-/** Never the message: a parser's may quote a secret. */
+/** Describes an error without its message: a parser's may quote a secret. */
 function reasonOf(error: unknown): string {
   if (!(error instanceof Error)) return "unknown error";
   if (error.name === "CredentialsProviderError") return "no profile, web identity, container or instance provides one";

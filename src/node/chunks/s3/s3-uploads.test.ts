@@ -21,7 +21,7 @@ const refusal = (code: string, status = 400) => new Response(`<Error><Code>${cod
 /** Takes the place of fetch. */
 function bucket(scheme: string, { crc, isLocked = false }: Behaviour) {
   const objects = new Map<string, Buffer>();
-  /** Of each stored object that is no probe: which sums its request had. */
+  /** The checksums that each stored object's request had, except for probes. */
   const forms: string[] = [];
   const state = { corruptions: 0, probes: 0 };
   const respond = async (url: URL, { method, headers, body }: { method: string; headers: Headers; body?: Uint8Array }) => {

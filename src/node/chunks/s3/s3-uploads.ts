@@ -18,7 +18,7 @@ import { deleteRequest } from "./s3-delete.ts";
 import { CHECKSUM_MISMATCH_CODES, isLostRoute, isTransient, mayLackChecksum, NOT_IMPLEMENTED, S3RefusedError } from "./s3-errors.ts";
 import { type HttpResponse, hasNoContent } from "./s3-http.ts";
 
-/** Below the prefix. No tenant's name begins with an underscore. */
+/** The probe's key below the prefix. No tenant's name begins with an underscore. */
 const CHECKSUM_PROBE = "_probe-checksum";
 const CONDITION_PROBE = "_probe-condition-";
 const PROBE_BODY = new TextEncoder().encode("kiseki");
@@ -73,7 +73,7 @@ export class S3Uploads {
   #needsMd5 = false;
   /** The store confirms uploads with an ETag, so a response without one is not its own. */
   #sendsEtags = false;
-  /** As the last probe of conditions found the bucket. */
+  /** Whether the last probe of conditions found the bucket versioned, or null if that is unknown. */
   #isVersioned: boolean | null = null;
 
   /** `prefix` ends with a slash, unless it is empty. */
@@ -87,7 +87,7 @@ export class S3Uploads {
     return this.#conditions.get();
   }
 
-  /** `crc`: the CRC32 of the body, if known. @throws NodeError */
+  /** Uploads an object. `crc` is the CRC32 of the body, if known. @throws NodeError */
   async put(request: S3Put, crc?: number): Promise<S3Response> {
     const response = await this.#send(request, crc);
     // radosgw ignores If-None-Match once a bucket has versions.
@@ -140,7 +140,7 @@ export class S3Uploads {
     }
   }
 
-  /** With a new object, because an older one may date from before the bucket had versions. */
+  /** Probes conditional writes with a new object, because an older one may date from before the bucket had versions. */
   async #probeConditions(): Promise<Support> {
     const key = `${this.#prefix}${CONDITION_PROBE}${crypto.randomUUID()}`;
     const create = () => this.#send({ key, body: PROBE_BODY, headers: IF_ABSENT, expected: [PRECONDITION_FAILED, NOT_IMPLEMENTED] });
@@ -165,7 +165,10 @@ export class S3Uploads {
   }
 }
 
-/** null: the object has no version of its own. "null" is the id that such objects share, so a deletion of it could hit a later one. */
+/**
+ * The version id in a response, or null if the object has no version of its own. "null" is the id that such objects share, so a deletion of
+ * it could hit a later one.
+ */
 export function versionOf(headers: Headers): string | null {
   const id = headers.get("x-amz-version-id");
   return id === "null" || id === "" ? null : id;

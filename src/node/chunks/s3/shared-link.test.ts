@@ -7,7 +7,7 @@ const TIMEOUT_MS = 12_000;
 beforeEach(() => jest.useFakeTimers());
 afterEach(() => jest.useRealTimers());
 
-/** As the client does, it begins again after each timeout. */
+/** Starts a transfer that begins again after each timeout, as the client's do. */
 function start(link: SharedLink, bytes = 4 * MIB) {
   const begin = () =>
     link.begin(bytes, TIMEOUT_MS, () => {

@@ -26,7 +26,7 @@ interface Transfer {
   readonly bytes: number;
   readonly timeoutMs: number;
   readonly expire: () => void;
-  /** By the real clock, and by the link's. */
+  /** The transfer's start by the real clock, and by the link's. */
   readonly begunMs: number;
   readonly begunLinkMs: number;
   /** The shortest duration that a later transfer has predicted for it. */
@@ -34,7 +34,7 @@ interface Transfer {
 }
 
 export class SharedLink {
-  /** The oldest first. */
+  /** The running transfers, the oldest first. */
   readonly #transfers = new Set<Transfer>();
   #linkMs = 0;
   #realMs = performance.now();

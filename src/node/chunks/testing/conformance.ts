@@ -8,7 +8,7 @@ import { pagesOfParts } from "../listing.ts";
 
 export interface ChunkStoreFixture {
   open(): MaybePromise<ChunkStore>;
-  /** As a cluster's node opens it, if that differs. */
+  /** Opens the store as a cluster's node does, if that differs. */
   openShared?(): ChunkStore;
   destroy(): void;
 }

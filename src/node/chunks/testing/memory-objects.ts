@@ -1,4 +1,4 @@
-/** For tests: in-memory objects that count their reads. */
+/** In-memory objects for tests, which count their reads. */
 import { NodeError } from "#common/protocol/errors.ts";
 import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { TakeMemory } from "../chunk-store.ts";

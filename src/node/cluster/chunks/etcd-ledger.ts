@@ -20,7 +20,7 @@ interface EtcdLedgerParts {
   readonly prefix: string;
   readonly state: Pick<ClusterState, "text">;
   readonly tenant: string;
-  /** Of this term of ownership; null if it has ended already. */
+  /** The log of this term of ownership, or null if the term has ended already. */
   readonly log: Pick<TenantLog, "requireSpace" | "pushAll" | "barrier" | "ended" | "revision"> | null;
 }
 

@@ -20,7 +20,7 @@ const GENERATION_RECEIPTS = 131_072;
 const GENERATIONS_MAX = 8;
 const KEY_BYTES = 32;
 const MAC_BYTES = 16;
-/** The most that fits into a number. */
+/** The most bytes that fit into a number. */
 const SPENT_KEY_BYTES = 6;
 const PLAIN_BYTES = RECEIPT_BYTES - MAC_BYTES;
 
@@ -39,7 +39,7 @@ export class Receipts {
   /** Receipts that were issued until this time count as spent, because their generation is gone. */
   #forgottenMs = 0;
 
-  /** `cluster`: null on a single node, whose receipts are valid until it stops. */
+  /** `cluster` is null on a single node, whose receipts are valid until it stops. */
   constructor(cluster: Pick<ClusterFile, "ca" | "instance"> | null, generationReceipts = GENERATION_RECEIPTS) {
     this.#generationReceipts = generationReceipts;
     this.#key =
@@ -62,7 +62,10 @@ export class Receipts {
     return receipt;
   }
 
-  /** null if the receipt is forged, is for another chunk or tenant, or has expired. A chunk is new only at the first check of its receipt. */
+  /**
+   * The upload that a receipt proves, or null if the receipt is forged, is for another chunk or tenant, or has expired. A chunk is new only
+   * at the first check of its receipt.
+   */
   check(tenant: string, id: Uint8Array, given: Uint8Array, nowMs = Date.now()): StoredElsewhere | null {
     if (given.length !== RECEIPT_BYTES) return null;
     const receipt = Buffer.from(given);
@@ -79,7 +82,7 @@ export class Receipts {
     return receipt.readUIntBE(0, 6) <= this.#forgottenMs || this.#spent.some(({ keys }) => keys.has(key));
   }
 
-  /** False for a replay, which would use the tenant's space again. */
+  /** Marks a receipt as spent. Returns false for a replay, which would use the tenant's space again. */
   #spend(receipt: Buffer, nowMs: number): boolean {
     if (this.isSpent(receipt)) return false;
     const spent = this.#spent;

@@ -48,10 +48,10 @@ import { etcdNetwork } from "./network.ts";
 import { WatchStream } from "./watch-stream.ts";
 
 export interface EtcdSettings {
-  /** http://HOST:PORT or https://HOST:PORT, each. */
+  /** The members' addresses, each as http://HOST:PORT or https://HOST:PORT. */
   readonly endpoints: readonly string[];
   readonly tls?: EtcdTls;
-  /** For etcd's access control. Without it, etcd takes the user from the client certificate. */
+  /** The login for etcd's access control. Without it, etcd takes the user from the client certificate. */
   readonly login?: { readonly user: string; readonly password: string } | undefined;
 }
 
@@ -89,7 +89,7 @@ export class EtcdClient {
   #connection: GrpcChannel | null = null;
   #next: number;
   #closed = false;
-  /** null: the client has to authenticate; "": etcd needs no token. */
+  /** The authentication token. It is null if the client has to authenticate, and "" if etcd needs no token. */
   #token: string | null;
   readonly #authenticating = new Map<GrpcChannel, Promise<string>>();
   /** etcd's revision at the last keep-alive. */

@@ -57,7 +57,7 @@ export function decodeRange(message: Uint8Array): RangePage {
   return { revision: Number(header.revision), term: Number(header.term), values: entries.map(keyValueOf), more, count: Number(count) };
 }
 
-/** From the response to a range request. */
+/** Reads etcd's cluster id from the response to a range request. */
 export function decodeClusterId(message: Uint8Array): bigint {
   const { header = NO_HEADER } = fromBinary(wire.RangeResponseSchema, message);
   return header.clusterId;

@@ -62,7 +62,7 @@ export interface WatchResponse {
   readonly revision: number;
   /** The watch has ended. */
   readonly canceled: boolean;
-  /** It ended because its start revision was compacted. */
+  /** Whether the watch ended because its start revision was compacted. */
   readonly compacted: boolean;
   /** A transaction's changes may continue in the next response. */
   readonly fragment: boolean;
@@ -70,10 +70,10 @@ export interface WatchResponse {
 }
 
 export interface EtcdStatus {
-  /** null, like `bytes`: the member runs, but denies its status to this user. */
+  /** The member's version. It is null, like `bytes`, if the member runs but denies its status to this user. */
   readonly version: string | null;
   readonly bytes: number | null;
-  /** null: unknown or disabled. The status has it from etcd 3.6. */
+  /** The member's quota, or null if it is unknown or disabled. The status has it from etcd 3.6. */
   readonly quotaBytes: number | null;
   readonly isLeader: boolean;
   /** Active alarms of the whole etcd cluster, such as NOSPACE and CORRUPT. */

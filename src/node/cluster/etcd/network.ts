@@ -7,7 +7,10 @@ import { type EtcdTls, type GrpcChannel, GrpcConnection } from "./grpc.ts";
 const METRICS_MAX_BYTES = 8 * 1024 * 1024;
 const METRICS_TIMEOUT_MS = 2_000;
 
-/** On a socket of its own, because fetch() would obey HTTP_PROXY, which gRPC calls do not. HTTP/1.0 keeps the body unchunked. */
+/**
+ * Fetches etcd's metrics on a socket of its own, because fetch() would obey HTTP_PROXY, which gRPC calls do not. HTTP/1.0 keeps the body
+ * unchunked.
+ */
 function readMetrics(url: string, tls: EtcdTls = {}): Promise<string> {
   const { protocol, hostname, port, host } = new URL(url);
   const isTls = protocol === "https:";

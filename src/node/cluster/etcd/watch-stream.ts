@@ -48,8 +48,9 @@ export class WatchStream {
     this.#watches.set(id, (response) =>
       onResponse({ ...response, events: response.events.filter((event) => event.modRevision >= fromRevision) }),
     );
-    // It starts one revision early, for two reasons. Newer versions of etcd send no progress response while a watch starts beyond the current revision,
-    // so an idle member would look dead. Older ones lose a deletion at the very revision that was compacted, and do not report that.
+    // The watch starts one revision early, for two reasons. Newer versions of etcd send no progress response while a watch starts beyond
+    // the current revision, so an idle member would look dead. Older ones lose a deletion at the very revision that was compacted, and do
+    // not report that.
     const message = encodeWatch({ ...request, fromRevision: fromRevision > 1 ? fromRevision - 1 : fromRevision, id });
     if (this.#send !== null) this.#send(message);
     else {

@@ -16,7 +16,7 @@ import { type Condition, isImprovement, isIsolated } from "./policy.ts";
 
 /** A failed request waits this long for the probes. A probe that takes longer is ailing by then. */
 const PROBES_MS = 2_500;
-/** It then waits at most this long for a handover, which stays below a client's timeout of 30 s. */
+/** After the probes, a failed request waits at most this long for a handover, which stays below a client's timeout of 30 s. */
 const VERDICT = { timeoutMs: 20_000, everyMs: 250 };
 
 export interface FitnessOptions {

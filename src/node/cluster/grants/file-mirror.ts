@@ -141,7 +141,7 @@ export class FileMirror {
     if (state.text(REVOKED) !== MOVED) await etcd.txn([{ key, modRevision: state.modRevision(REVOKED) }], [{ put: key, value: MOVED }]);
   }
 
-  /** The same for the grants. @throws GrpcError */
+  /** Deletes the mirrored grants that this node has read. Call in format 6, when each is a record in etcd. @throws GrpcError */
   retireGrants(): Promise<void> {
     return this.deleteGrants(this.#grants.difference(this.#unread));
   }

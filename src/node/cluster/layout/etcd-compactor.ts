@@ -22,7 +22,7 @@ export class EtcdCompactor {
     this.#logger = logger;
   }
 
-  /** `revision`: the newest that this node knows. `isResponsible`: one node compacts for all. @throws GrpcError */
+  /** `revision` is the newest that this node knows. `isResponsible` marks the one node that compacts for all. @throws GrpcError */
   async tick(revision: number, isResponsible: boolean): Promise<void> {
     this.#revisions.push(revision);
     const old = this.#revisions.length > KEPT_TICKS ? this.#revisions.shift() : undefined;

@@ -55,7 +55,7 @@ test(
       }
     }
 
-    // Its changes are under way when etcd refuses them, or come later.
+    // The node's changes are under way when etcd refuses them, or come later.
     const refused = await Promise.allSettled([commit(), commit()]);
     expect(refused.map((one) => one.status === "rejected" && one.reason.code)).toEqual(["no_space", "no_space"]);
     await expect(commit()).rejects.toMatchObject({ code: "no_space" });

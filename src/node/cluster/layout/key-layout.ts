@@ -33,27 +33,27 @@ export const Key = {
   format: keyKind("format"),
   /** The node's address, while it is live. */
   node: keyKind("node", "NODE"),
-  /** Identifies its locked data directory, while it is live. */
+  /** Identifies a node's locked data directory, while it is live. */
   process: keyKind("process", "NODE"),
-  /** Its fabrics, while it is live. */
+  /** A node's fabrics, while it is live. */
   fabrics: keyKind("fabrics", "NODE"),
-  /** Its chunk servers, while it is live. */
+  /** A node's chunk servers, while it is live. */
   servers: keyKind("servers", "NODE"),
-  /** `ok`, or why it cannot reach the chunk store, while it is live. */
+  /** `ok`, or why a node cannot reach the chunk store, while it is live. */
   store: keyKind("store", "NODE"),
-  /** Its faults and the nodes that it cannot reach, while it is live. */
+  /** A node's faults and the nodes that it cannot reach, while it is live. */
   health: keyKind("health", "NODE"),
-  /** The `TENANT/NAMESPACE` of which it fetches a copy, or empty, while it is live. */
+  /** The `TENANT/NAMESPACE` of which a node fetches a copy, or empty, while it is live. */
   copying: keyKind("copying", "NODE"),
-  /** Why it refuses to serve, delete or back up. */
+  /** Why a node refuses to serve, delete or back up. */
   problem: keyKind("problem", "NODE"),
-  /** Its address, until it is removed. */
+  /** A node's address, until it is removed. */
   member: keyKind("member", "NODE"),
-  /** Its version and capabilities. */
+  /** A node's version and capabilities. */
   release: keyKind("release", "NODE"),
-  /** It must own no tenant until it restarts. */
+  /** The node must own no tenant until it restarts. */
   drain: keyKind("drain", "NODE"),
-  /** The id of its data directory, to which its `has/` keys apply. */
+  /** The id of a node's data directory, to which its `has/` keys apply. */
   folder: keyKind("folder", "NODE"),
   /** The tenant's owner; the key's revision is the ownership epoch. */
   owner: keyKind("owner", "TENANT"),
@@ -61,25 +61,25 @@ export const Key = {
   successor: keyKind("successor", "TENANT"),
   /** The tenant exists. */
   tenant: keyKind("tenant", "TENANT"),
-  /** The data directory that it is being imported from. */
+  /** The data directory that the tenant is being imported from. */
   import: keyKind("import", "TENANT"),
-  /** The current names of its renamed namespaces. */
+  /** The current names of a tenant's renamed namespaces. */
   names: keyKind("names", "TENANT"),
-  /** The number of its wrapped data keys, which only the nodes store. */
+  /** The number of a tenant's wrapped data keys, which only the nodes store. */
   keys: keyKind("keys", "TENANT"),
   /** A digest of the valid wrapped keys. */
   keymark: keyKind("keymark", "TENANT"),
-  /** How many of them have reached a quorum of its replicas. */
+  /** How many of a tenant's keys have reached a quorum of its replicas. */
   keyquorum: keyKind("keyquorum", "TENANT"),
   /** Each node must destroy the tenant's keys before it serves. */
   shredded: keyKind("shredded", "TENANT"),
   /** The namespace's id, in hexadecimal. */
   ns: keyKind("ns", "TENANT", "NAMESPACE"),
-  /** It is deleted, and can be revived until this time. */
+  /** The namespace is deleted, and can be revived until this time. */
   kept: keyKind("kept", "TENANT", "NAMESPACE"),
   /** Inode numbers below this one may have been granted. */
   inos: keyKind("inos", "TENANT", "NAMESPACE"),
-  /** Its log is truncated up to this delta. */
+  /** The namespace's log is truncated up to this delta. */
   base: keyKind("base", "TENANT", "NAMESPACE"),
   /** The namespaces that the session has changed. */
   session: keyKind("session", "TENANT", "SESSION"),
@@ -105,7 +105,7 @@ export const Key = {
   log: keyKind("~log", "TENANT", "NAMESPACE", "SEQ", "PART-PARTS"),
   /** How far a writer's run has come, which shows an etcd that was restored from a backup. */
   runs: keyKind("~history/runs", "WRITER"),
-  /** The newest of these positions. */
+  /** The newest of the writers' positions. */
   latest: keyKind("~history/latest"),
   /** The cluster was restored, and does not hold its chunk store yet. */
   guest: keyKind("~history/guest"),
@@ -161,13 +161,13 @@ export function formatKept(untilSec: number, mark: string): string {
   return `${untilSec} ${mark}`;
 }
 
-/** Until when the namespace with this mark is kept; null: it is not deleted. */
+/** The time until which the namespace with this mark is kept, or null if it is not deleted. */
 export function parseKept(text: string | null, mark: string): number | null {
   const [untilSec, of] = (text ?? "").split(" ");
   return of === mark ? Number(untilSec) : null;
 }
 
-/** The same change, below a prefix. */
+/** Returns `change` with its keys below `prefix`. */
 export function below(prefix: string, change: Change): Change {
   if ("put" in change) return { ...change, put: prefix + change.put };
   return { remove: prefix + change.remove, ...(change.end === undefined ? {} : { end: prefix + change.end }) };

@@ -15,7 +15,7 @@ const GAP_MIN = 2;
 const SETTLE_MS = 15_000;
 /** Each further setback of a node doubles its wait, up to this time. A node that lasts twice as long starts afresh. */
 const WAIT_MAX_MS = 3_600_000;
-/** Between two moves, so that the first tenant is served again before the second pauses. */
+/** The pause between two moves, so that the first tenant is served again before the second pauses. */
 const SPACING_MS = 1_000;
 /** Each round keeps this part of a tenant's request count, which so covers about the last 20 s. */
 const DECAY = 0.9;
@@ -40,7 +40,7 @@ interface Move {
 export class Balancer {
   readonly #options: BalancerOptions;
   readonly #requests = new Map<string, number>();
-  /** By node: when it last joined or failed to take a tenant, and for how long it then gets none. */
+  /** When each node last joined or failed to take a tenant, and for how long it then gets none. */
   readonly #setbacks = new Map<string, { readonly atMs: number; readonly waitMs: number }>();
   #pausedUntilMs = 0;
   #lastMove: Move | null = null;
@@ -108,7 +108,7 @@ export class Balancer {
     });
   }
 
-  /** null unless this node has the most tenants among the nodes that can give one away. */
+  /** The next move of a tenant, or null unless this node has the most tenants among the nodes that can give one away. */
   #nextMove(): Move | null {
     const { node: self, state, successors } = this.#options;
     const owned = Map.groupBy(state.below(Key.owner.below()), ([, owner]) => owner);

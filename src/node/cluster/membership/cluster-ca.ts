@@ -12,7 +12,7 @@ type Etcd = Pick<EtcdClient, "get">;
 export class OtherCa extends Error {
   override readonly name = "RecoveryError";
 
-  /** Both are certificates in PEM. */
+  /** Both arguments are certificates in PEM. */
   constructor(ofCluster: string, ofFile: string) {
     super(
       isLaterCa(ofCluster, ofFile)

@@ -14,7 +14,7 @@ import { openPeer } from "../replication/peers.ts";
 const POLL_MS = 100;
 /** A dead process's lease lasts this many lease periods at most: a new leader of etcd restarts its time. */
 const LEASE_PERIODS = 2;
-/** For that election, and for etcd's check of expired leases. */
+/** The margin for the election of etcd's leader, and for etcd's check of expired leases. */
 const EXPIRY_MARGIN_MS = 3_000;
 
 export class NodeIdTaken extends Error {
@@ -59,7 +59,7 @@ export class NodeId {
     this.#token = createHash("sha256").update(`${bootId()} ${dev} ${ino} ${options.directoryId.toHex()}`).digest("hex");
   }
 
-  /** To be written together with node/<node>. */
+  /** This process's key, which must be written together with node/<node>. */
   key(lease: bigint): Change {
     return { put: Key.process(this.#options.node), value: this.#token, lease };
   }

@@ -42,7 +42,10 @@ export class Presence {
   #fabrics: () => readonly string[] = () => [];
   /** The value for servers/<node>. */
   #servers = "[]";
-  /** Also until the first join has ended: the lease of a failed attempt may expire, which must not start a second loop of joins. */
+  /**
+   * Whether a join is running. It is also true until the first join has ended: the lease of a failed attempt may expire, which must not
+   * start a second loop of joins.
+   */
   #isJoining = true;
   #stopped = false;
 
@@ -61,7 +64,10 @@ export class Presence {
     return this.#displaced.signal;
   }
 
-  /** Otherwise the id may be another process's, and this node must write no key under it. */
+  /**
+   * Whether the node has joined and its lease is valid. Otherwise the id may be another process's, and this node must write no key under
+   * it.
+   */
   get isJoined(): boolean {
     return !this.#isJoining && this.#options.lease.isValid;
   }
@@ -135,7 +141,7 @@ export class Presence {
   /** @throws Error, one line, when the cluster format is beyond this release; NodeIdTaken, OtherCa, GrpcError */
   async #attempt(): Promise<void> {
     const { etcd, etcdQuota, writer, prefix, node, lease, file } = this.#options;
-    // Also on a rejoin: a node that was cut off may have been removed, and the format raised without it.
+    // The format is read also on a rejoin: a node that was cut off may have been removed, and the format raised without it.
     let { modRevision } = await readClusterFormat(etcd, prefix);
     await etcdQuota.observe(lease.begin());
     const changes = [
@@ -171,7 +177,7 @@ export class Presence {
     return (this.#options.state.text(key.put) ?? "") === key.value ? [] : [key];
   }
 
-  /** Publishes them now, or when the node joins. */
+  /** Publishes the chunk servers now, or when the node joins. */
   setServers(servers: readonly PublishedServer[]): void {
     this.#servers = JSON.stringify(servers);
     this.publishServers();

@@ -5,7 +5,7 @@
 import { Key } from "../layout/key-layout.ts";
 import type { KnownKeys } from "../state/read-keys.ts";
 
-/** Longer than a round of housekeeping, in which the successor repeats a claim that it was not ready for. */
+/** The successor's priority lasts longer than a round of housekeeping, in which the successor repeats a claim that it was not ready for. */
 const PRIORITY_MS = 3_000;
 
 export class Successors {
@@ -24,7 +24,7 @@ export class Successors {
     this.#named.delete(tenant);
   }
 
-  /** null: every node may claim the tenant. */
+  /** The tenant's named successor, or null if every node may claim the tenant. */
   of(tenant: string): string | null {
     const named = this.#named.get(tenant);
     return named !== undefined && performance.now() < named.untilMs && this.#state.text(Key.node(named.node)) !== null ? named.node : null;

@@ -13,7 +13,7 @@ import type { Ownership } from "../membership/ownership.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
 
-/** Before the name in a RetiredShard's id. No namespace's name begins with a dot. */
+/** The prefix before the name in a RetiredShard's id. No namespace's name begins with a dot. */
 const ID_PREFIX = ".kept-";
 
 export interface KeepingParts {
@@ -32,7 +32,7 @@ function retiredShard(namespace: string, untilSec: number): RetiredShard {
 export class KeepingEngine implements MetadataEngine {
   readonly #engine: MetadataEngine;
   readonly #parts: KeepingParts;
-  /** By id. */
+  /** The kept namespaces, by id. */
   readonly #kept = new Map<string, RetiredShard>();
   #log: TenantLog | null = null;
 

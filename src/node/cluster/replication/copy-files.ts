@@ -9,7 +9,7 @@ export function newCopyPath(directory: string, kind: "copy" | "fetched"): string
   return join(directory, `${kind}-${crypto.randomUUID()}`);
 }
 
-/** Deletes those of a killed process. Call before the node listens. @throws system errors */
+/** Deletes the temporary copies of a killed process. Call before the node listens. @throws system errors */
 export function removeLeftCopies(directory: string): void {
   for (const name of readdirSync(directory)) if (NAME_PATTERN.test(name)) rmSync(join(directory, name));
 }

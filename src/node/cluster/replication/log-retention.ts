@@ -19,7 +19,7 @@ import type { LogSize } from "./log-size.ts";
 /** Parts of etcd's quota, each for the whole cluster: for copies, and for following and idle replicas together. */
 const COPYING_PART = 1 / 2;
 const LAGGING_PART = 1 / 4;
-/** For idle replicas, of one log. */
+/** The most that one log keeps for idle replicas. */
 const IDLE_LOG_MAX_BYTES = 32 * MIB;
 /** A replica that is behind and has stored nothing for this many rounds (20 s of housekeeping) is idle. */
 const STALLED_ROUNDS = 10;
@@ -42,7 +42,7 @@ interface Need {
   readonly log: OwnedLog;
   readonly replica: string;
   readonly kind: "copying" | "following" | "idle";
-  /** The newest delta that it has. */
+  /** The newest delta that the replica has. */
   readonly seq: number;
   readonly heldBytes: number;
 }
@@ -50,7 +50,9 @@ interface Need {
 interface Progress {
   readonly seq: number;
   readonly stalledRounds: number;
-  /** While it fetches a copy or catches up afterwards: the least that it has held back since the copy, and the rounds since then. */
+  /**
+   * While the replica fetches a copy or catches up afterwards: the least that it has held back since the copy, and the rounds since then.
+   */
   readonly copy: { readonly heldBytes: number; readonly rounds: number } | null;
 }
 
@@ -83,7 +85,7 @@ function catchingUp(copy: Progress["copy"], heldBytes: number): Progress["copy"]
 
 export class LogRetention {
   readonly #options: LogRetentionOptions;
-  /** As of the last round, by has/ key. */
+  /** The replicas' progress as of the last round, by has/ key. */
   #progress = new Map<string, Progress>();
 
   constructor(options: LogRetentionOptions) {

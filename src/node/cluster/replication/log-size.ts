@@ -6,7 +6,7 @@ const RUN_BYTES = 16 * 1024;
 const ENTRY_OVERHEAD_BYTES = 150;
 
 export class LogSize {
-  /** `seq`: the run's last delta. */
+  /** The sizes of runs of deltas. `seq` is a run's last delta. */
   #runs: { seq: number; bytes: number }[] = [];
 
   /** An entry that is counted already is ignored. */
@@ -22,7 +22,7 @@ export class LogSize {
     this.#runs = this.#runs.filter(({ seq }) => seq > base);
   }
 
-  /** Of the deltas after `after`, up to and including `upTo`. */
+  /** The size of the deltas after `after`, up to and including `upTo`. */
   bytesBetween(after: number, upTo: number): number {
     return this.#runs.reduce((sum, { seq, bytes }) => (seq > after && seq <= upTo ? sum + bytes : sum), 0);
   }

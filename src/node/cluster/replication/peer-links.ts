@@ -12,7 +12,7 @@ const SKIP_MS = 5_000;
 
 export class PeerLinks {
   readonly #identity: () => TlsIdentity;
-  /** By address. */
+  /** The connections to other nodes, by address. */
   readonly #links = new Map<string, Promise<NodeClient>>();
   readonly #skipUntilMs = new Map<string, number>();
   #isClosed = false;

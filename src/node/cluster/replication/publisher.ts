@@ -30,7 +30,7 @@ export class Publisher {
     this.#logger = logger;
   }
 
-  /** For kiseki status, or null. */
+  /** The problem that kiseki status shows, or null unless publishing has failed for REPORT_AFTER_MS. */
   get problem(): string | null {
     return this.#failure !== null && performance.now() - this.#failure.sinceMs > REPORT_AFTER_MS ? this.#failure.text : null;
   }

@@ -128,7 +128,7 @@ export class SharedFiles {
     void this.#publisher.attempt();
   }
 
-  /** null: there is none. */
+  /** The file's text, or null if it does not exist. */
   #read(path: string): string | null {
     const file = join(this.#options.directory, path);
     const stats = statSync(file, { throwIfNoEntry: false });

@@ -59,7 +59,7 @@ export class SurplusCopies {
     return replicas.every((replica) => canOwnIntact(state, replica, tenant, namespaces));
   }
 
-  /** False if the copy must stay: this node owns the tenant, or would count as complete without it. */
+  /** Deletes a surplus copy. Returns false if the copy must stay: this node owns the tenant, or would count as complete without it. */
   async delete(tenant: string, namespace: string): Promise<boolean> {
     const { node, state, logs, host, write } = this.#options;
     const mark = state.text(Key.ns(tenant, namespace));

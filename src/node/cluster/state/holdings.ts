@@ -23,7 +23,7 @@ export function isCorruptAt(state: State, node: string, tenant: string, namespac
   return state.text(Key.corrupt(node, tenant, namespace)) !== null;
 }
 
-/** A shredded tenant needs none. */
+/** Whether a node has a tenant's keys. A shredded tenant needs none. */
 function hasKeys(state: State, node: string, tenant: string): boolean {
   if (state.text(Key.shredded(tenant)) !== null) return true;
   return Number(state.text(Key.hasKeys(node, tenant)) ?? 0) >= Number(state.text(Key.keys(tenant)) ?? 0);
@@ -35,7 +35,7 @@ export function canOwn(state: State, node: string, tenant: string, namespaces: r
   return hasKeys(state, node, tenant) && namespaces.every((namespace) => hasNamespace(state, node, tenant, namespace));
 }
 
-/** The same, and none of its copies is known to be corrupt. */
+/** Whether the node can own the tenant, and none of its copies is known to be corrupt. */
 export function canOwnIntact(state: State, node: string, tenant: string, namespaces: readonly string[]): boolean {
   return canOwn(state, node, tenant, namespaces) && !namespaces.some((namespace) => isCorruptAt(state, node, tenant, namespace));
 }

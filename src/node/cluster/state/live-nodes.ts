@@ -20,7 +20,7 @@ export interface LiveNodesOptions {
 
 export class LiveNodes implements Nodes {
   readonly #options: LiveNodesOptions;
-  /** null until a client asks. */
+  /** The chunk servers' addresses, or null until a client asks. */
   #serverAddresses: string[] | null = null;
   #announceTimer: ReturnType<typeof setTimeout> | null = null;
 

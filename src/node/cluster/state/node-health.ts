@@ -18,18 +18,18 @@ const healthSchema = z.object({
   faults: z.array(z.string()),
   /** The causes of which the node has seen a sign lately, confirmed or not. */
   symptoms: z.array(z.string()),
-  /** The nodes that do not respond to its pings. */
+  /** The nodes that do not respond to this node's pings. */
   silentPeers: z.array(z.string()),
-  /** The nodes whose pings it misses although it has the CPU time for them. */
+  /** The nodes whose pings this node misses although it has the CPU time for them. */
   cutOffFrom: z.array(z.string()),
-  /** Whether clients still reach it while a peer is silent. */
+  /** Whether clients still reach this node while a peer is silent. */
   hasClients: z.boolean(),
-  /** Whether it was unfit too recently to get tenants for the sake of balance. */
+  /** Whether the node was unfit too recently to get tenants for the sake of balance. */
   isOnProbation: z.boolean(),
 });
 export type NodeHealth = z.infer<typeof healthSchema>;
 
-/** null means unknown: the node is down, is just joining, or has kiseki 0.7.0 or earlier. */
+/** A node's health report, or null if it is unknown: the node is down, is just joining, or has kiseki 0.7.0 or earlier. */
 export function healthOf(state: Pick<KnownKeys, "text" | "modRevision">, node: string): NodeHealth | null {
   const text = state.text(Key.health(node));
   // The report of a killed process remains until its lease ends.

@@ -32,7 +32,7 @@ export class Placement {
     this.#replicaCount = replicaCount;
   }
 
-  /** Whether they are live or not. */
+  /** The tenant's replicas, whether they are live or not. */
   replicasOf(tenant: string): string[] {
     let replicas = this.#replicas.get(tenant);
     if (replicas === undefined) {

@@ -8,7 +8,7 @@ import { nodeState } from "./report.ts";
 
 const one = (value: number | boolean): Sample[] => [[{}, Number(value)]];
 
-/** `named`: the tenants that have time series of their own. */
+/** `named` has the tenants that have time series of their own. */
 export function addClusterMetrics(page: PrometheusPage, view: ClusterView, named: ReadonlySet<string>): void {
   const { nodes, tenants } = view.report;
   const states = { up: 0, draining: 0, down: 0 };

@@ -20,15 +20,15 @@ const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 export interface ClusterView {
   /** This node's name. */
   readonly node: string;
-  /** Without a lease, its nodes and tenants may be stale. */
+  /** The cluster's report. Without a lease, its nodes and tenants may be stale. */
   readonly report: ClusterReport;
   readonly hasLease: boolean;
   readonly isEtcdFull: boolean;
   /** The tenants that this node serves. */
   readonly served: readonly string[];
-  /** Their changes that etcd has not confirmed yet. */
+  /** The number of the served tenants' changes that etcd has not confirmed yet. */
   readonly pendingChanges: number;
-  /** For each replica of these tenants: how long its disk has lacked a change. */
+  /** How long the disk of each replica of the served tenants has lacked a change. */
   readonly lagSeconds: ReadonlyMap<string, number>;
 }
 
@@ -57,7 +57,7 @@ export class ClusterMonitor {
   /** The smallest quota that etcd's members have last told. */
   etcdQuotaBytes = DEFAULT_QUOTA_BYTES;
   #statuses: EtcdStatuses = [];
-  /** By the key in which the replica reports a namespace. */
+  /** The changes that are awaited from replicas, by the key in which the replica reports a namespace. */
   #awaited = new Map<string, Awaited>();
 
   constructor(options: ClusterMonitorOptions) {

@@ -3,7 +3,7 @@ import type { PageColumn, PageTable } from "#common/dashboard/page-data.ts";
 import type { ClusterView } from "./monitor.ts";
 import { etcdState, nodeState, serversState, storeState } from "./report.ts";
 
-/** Tenants are listed up to here; kiseki cluster status has them all. */
+/** At most this many tenants are listed; kiseki cluster status has them all. */
 const OWNERS_MAX = 100;
 
 const texts = (...names: string[]): PageColumn[] => names.map((name) => ({ name, unit: "text" }));

@@ -1,5 +1,5 @@
 // @needs etcd
-/** For tests: an etcd of one member, which does not sync, and the file of a cluster on it. */
+/** Gives tests an etcd of one member, which does not sync, and the file of a cluster on it. */
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";

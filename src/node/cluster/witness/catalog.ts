@@ -10,12 +10,12 @@ const catalogSchema = z.object({
   renamed: z.array(z.tuple([z.string(), z.string()])),
   namespaces: z.array(
     z.object({
-      /** <tenant>/<namespace> */
+      /** The namespace, as <tenant>/<namespace>. */
       path: z.string(),
       mark: z.string(),
-      /** Until when a deleted namespace is kept; null: it is not deleted. */
+      /** The time until which a deleted namespace is kept, or null if it is not deleted. */
       untilSec: z.number().nullable(),
-      /** Some node has changes of it. Replicas have no database of a namespace that was never written. */
+      /** Whether some node has changes of the namespace. Replicas have no database of a namespace that was never written. */
       isWritten: z.boolean(),
       /** This node's database lacks changes that the log no longer has. */
       isStale: z.boolean(),

@@ -36,7 +36,10 @@ export class ChunksMoved extends Error {
   }
 }
 
-/** null: the directory has never joined with a release that records it. @throws Error, one line */
+/**
+ * The state of etcd that this node last saw, or null if the directory has never joined with a release that records it.
+ * @throws Error, one line
+ */
 export function readSeen(directory: DataDirectory): Seen | null {
   return readStateFile(directory.etcdSeen, seenSchema);
 }
@@ -94,7 +97,7 @@ export class EtcdTimeline implements Timeline {
     return !(await this.hasKeys(Key.folder.below())) && !(await this.hasKeys(Key.tenant.below()));
   }
 
-  /** null: the cluster was never recovered. */
+  /** The instance id from the last recovery, or null if the cluster was never recovered. */
   async recoveredInstance(): Promise<string | null> {
     const { found } = await this.#read(Key.instance());
     return found === undefined ? null : Buffer.from(found.value).toString();

@@ -9,9 +9,12 @@ import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { type ExclusiveHolder, SESSION_EXCLUSIVE_MAX } from "./exclusive-leases.ts";
 import type { OpenerBudget } from "./openers.ts";
 
-/** For each session, across namespaces: about 30 MiB of node memory. */
+/** The lease limit for each session, across namespaces: about 30 MiB of node memory. */
 const SESSION_LEASES_MAX = 262_144;
-/** For each tenant: about 250 MiB. A client without a lease asks the node instead of its cache. The variable is for debugging. */
+/**
+ * The lease limit for each tenant: about 250 MiB. A client without a lease asks the node instead of its cache. The variable is for
+ * debugging.
+ */
 const TENANT_LEASES_MAX = Number(process.env.KISEKI_DEBUG_LEASES_MAX) || 2_097_152;
 /** Reclaiming starts above this part of a limit. The rest serves the requests that come first. */
 const KEPT_PART = 7 / 8;
@@ -106,7 +109,7 @@ function hasManyExclusive({ exclusiveCount }: Holder): boolean {
   return exclusiveCount >= SESSION_EXCLUSIVE_MAX * KEPT_PART;
 }
 
-/** undefined: none has any weight. */
+/** The candidate with the greatest weight, or undefined if none has any weight. */
 function heaviest<T>(candidates: Iterable<T>, weightOf: (candidate: T) => number): T | undefined {
   let found: T | undefined;
   let foundWeight = 0;

@@ -13,7 +13,7 @@ const TENANT_ENTRIES_MAX = 2_097_152;
 /** Further entries of a tenant, only for files that are known to be open. The former leases of silent sessions cannot use them up. */
 const HELD_RESERVE = 524_288;
 
-/** Shared by the namespaces of a tenant. */
+/** A budget that is shared by the namespaces of a tenant. */
 export interface OpenerBudget {
   entries: number;
 }

@@ -40,7 +40,7 @@ interface Place<Who> {
 }
 
 interface Queue<Who> {
-  /** The first has the turn. */
+  /** The first place in the queue has the turn. */
   readonly places: Place<Who>[];
   turnSinceMs: number;
   timer?: Timer;
@@ -172,7 +172,7 @@ export class WriteQueues<Who extends Contender> {
   }
 }
 
-/** Until the present turn expires, unless its holder is heard again. */
+/** The time until the present turn expires, unless its holder is heard again. */
 function remainingMs({ places: [holder], turnSinceMs }: Queue<Contender>): number {
   if (holder === undefined || holder.who.ended) return 0;
   const limitMs = turnSinceMs + (holder.isClaimed ? TURN_MAX_MS : UNCLAIMED_TURN_MAX_MS);

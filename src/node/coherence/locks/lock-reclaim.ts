@@ -26,7 +26,7 @@ export class LockReclaim {
   readonly #grantedFiles = new Set<string>();
   #grace: PromiseWithResolvers<void> | null = null;
 
-  /** null: locks may be granted. */
+  /** The end of the grace period, or null if locks may be granted. */
   get grace(): Promise<void> | null {
     return this.#grace?.promise ?? null;
   }
@@ -68,7 +68,7 @@ export class LockReclaim {
     this.#endGraceIfDone();
   }
 
-  /** To be called before a lock on the file is granted. @throws NodeError: a mark cannot be stored */
+  /** Call this before a lock on the file is granted. @throws NodeError: a mark cannot be stored */
   granting(fileKey: string): void {
     if (this.#claimants.size === 0) return;
     for (const [name, session] of this.#unmarked) {

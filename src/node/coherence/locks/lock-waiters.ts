@@ -6,14 +6,14 @@ import { blocks, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
 
 /** A woken waiter that has not asked again by then is frozen, or no longer wants the lock. */
 const RETRY_MAX_MS = 500;
-/** For one wake-up: about a millisecond. The remaining waiters are woken unchecked. */
+/** The limit on lock comparisons for one wake-up: about a millisecond. The remaining waiters are woken unchecked. */
 const COMPARISONS_MAX = 100_000;
 
 export interface LockWait<Who> {
   readonly who: Who;
   readonly isFlock: boolean;
   readonly wanted: RangeLock;
-  /** Removes it from the deadlock detection. It may be called again. */
+  /** Removes the wait from the deadlock detection. It may be called again. */
   end(): void;
 }
 

@@ -24,7 +24,7 @@ export class LockedFile {
   flocks: SessionLock[] = [];
   ranges: SessionLock[] = [];
   readonly waiting = new LockWaiters<Member>();
-  /** For silent sessions that may return. The node must see every grant meanwhile, so the file is not delegated. */
+  /** The revoked locks of silent sessions that may return. The node must see every grant meanwhile, so the file is not delegated. */
   readonly revocations = new Map<Member, Revocation>();
   #lastUser: Member | null = null;
   #contestedAtMs = Number.NEGATIVE_INFINITY;
@@ -68,7 +68,7 @@ export class LockedFile {
     return conflictsWith(isFlock ? this.flocks : this.ranges, owned(member, lock));
   }
 
-  /** False if a lock limit would be exceeded. */
+  /** Applies a lock. Returns false if a lock limit would be exceeded. */
   set(isFlock: boolean, member: Member, lock: RangeLock): boolean {
     const before = isFlock ? this.flocks : this.ranges;
     const after = withLock(before, owned(member, lock));
@@ -98,7 +98,7 @@ export class LockedFile {
     member.files.delete(this);
   }
 
-  /** Only locks of this member change. */
+  /** Replaces a lock table with `locks`, in which only the locks of `member` may differ. */
   #replace(isFlock: boolean, member: Member, locks: SessionLock[]): void {
     member.lockCount += locks.length - (isFlock ? this.flocks : this.ranges).length;
     if (isFlock) this.flocks = locks;

@@ -61,7 +61,7 @@ export class UnlinkedFiles {
     this.#options = options;
   }
 
-  /** False while the inode is being deleted or freed. */
+  /** Returns false while the inode is being deleted or freed. */
   mayLease(ino: number): boolean {
     this.#load();
     return !this.#deleting.has(ino) && !this.#freeing.has(ino);
@@ -209,7 +209,7 @@ export class UnlinkedFiles {
     }
   }
 
-  /** At the first use of the namespace, because shards are opened on demand. */
+  /** Loads the kept files at the first use of the namespace, because shards are opened on demand. */
   #load(): void {
     this.#loading ??= this.#readKept().catch((error: unknown) =>
       retryLater(error, () => {

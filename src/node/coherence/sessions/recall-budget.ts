@@ -8,7 +8,7 @@ import { withTimeout } from "#common/async/timeout.ts";
 
 /** A round trip and the invalidation of the kernel's caches. */
 const FREE_MS = 20;
-/** Covers a pause of a busy compute node. */
+/** The budget covers a pause of a busy compute node. */
 const BUDGET_MS = 2_000;
 /** The share of time for which a holder can keep delaying writers. */
 const REFILL_PART = 0.01;

@@ -25,7 +25,7 @@ type SessionRecovery = Recovery<RecoveringSession>;
 export class Recoveries {
   readonly #sessions: () => Iterable<RecoveringSession>;
   #restart: SessionRecovery | null = null;
-  /** The latest first. Those that are over are removed when another starts. */
+  /** The recoveries from outages, the latest first. Those that are over are removed when another starts. */
   #outages: SessionRecovery[] = [];
   /** The recovery that each silent session has joined. */
   readonly #joined = new WeakMap<RecoveringSession, SessionRecovery>();

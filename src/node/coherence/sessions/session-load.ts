@@ -31,7 +31,7 @@ export class SessionLoad {
   readonly total = new Load();
   /** performance.now() when the session last read or changed anything. */
   activeAtMs = performance.now();
-  /** By the namespace's original name, the least recently used first. */
+  /** The session's load by the namespace's original name, the least recently used first. */
   readonly #parts = new Map<string, Part>();
   #last: Part | null = null;
 

@@ -15,11 +15,11 @@ import { MIB } from "#common/protocol/limits.ts";
 import { allocateAhead } from "#ffi/libc/libc.ts";
 import { allocatedBytes, type DiskSpace, diskSpace } from "./disk-space.ts";
 
-/** Enough to commit the journal that a shard can have when the disk becomes full. */
+/** The full reserve is enough to commit the journal that a shard can have when the disk becomes full. */
 const RESERVE_MAX_BYTES = 32 * MIB;
-/** Of a small disk. */
+/** The fraction of a small disk that is reserved. */
 const RESERVE_PART = 1 / 32;
-/** It is released in portions, because another writer can take a portion first. */
+/** The reserve is released in portions, because another writer can take a portion first. */
 const PORTION_FILES = ["reserve-1", "reserve-2", "reserve-3", "reserve-4"];
 /** A journal grows by 256 KiB at a time. */
 const PORTION_MIN_BYTES = MIB;
@@ -27,7 +27,7 @@ const PORTION_MIN_BYTES = MIB;
 const START_FILE = "reserve-0";
 const ALL_FILES = [...PORTION_FILES, START_FILE];
 const START_BYTES = MIB;
-/** The disk is reported below both of these. A chunk cache on it leaves twice as much free. */
+/** The disk is reported below both of these limits on free space. A chunk cache on it leaves twice as much free. */
 const NEARLY_FULL_PART = 0.05;
 const NEARLY_FULL_BYTES = 512 * MIB;
 const REFILL_MS = 5_000;
@@ -56,7 +56,7 @@ export class DiskReserve {
     this.#timer = setInterval(check, REFILL_MS).unref();
   }
 
-  /** For the node's status. It has no figures, because a cluster stores each change of it. */
+  /** The disk's problem for the node's status, or null. It has no figures, because a cluster stores each change of it. */
   get problem(): string | null {
     try {
       const { totalBytes, freeBytes } = this.space();

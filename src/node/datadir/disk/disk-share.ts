@@ -31,7 +31,7 @@ export class DiskShare {
     return tenant;
   }
 
-  /** For TenantDisk. */
+  /** Records that `tenant` uses the disk now. */
   used(tenant: TenantDisk): void {
     if (this.#last !== tenant) {
       this.#otherMs = this.#lastMs;
@@ -40,7 +40,7 @@ export class DiskShare {
     this.#lastMs = performance.now();
   }
 
-  /** For TenantDisk. */
+  /** Whether no other tenant has used the disk recently. */
   isAlone(tenant: TenantDisk): boolean {
     return performance.now() - (this.#last === tenant ? this.#otherMs : this.#lastMs) > ALONE_AFTER_MS;
   }
@@ -84,7 +84,7 @@ export class TenantDisk {
     try {
       return await work();
     } finally {
-      // It may have taken long.
+      // The work may have taken long, so its end counts as a use too.
       this.#disk.used(this);
     }
   }

@@ -32,7 +32,7 @@ export class DiskSlots {
     return this.#used;
   }
 
-  /** `mayBorrow`: a further condition for exceeding the share. */
+  /** Creates a tenant's slots. `mayBorrow` is a further condition for exceeding the share. */
   tenant(mayBorrow: () => boolean = () => true): TenantSlots {
     return new TenantSlots(this, mayBorrow);
   }
@@ -49,7 +49,7 @@ export class DiskSlots {
     tenant.used++;
   }
 
-  /** For TenantSlots. Takes a slot; null if that needed no wait. */
+  /** Takes a slot for TenantSlots. Returns null if that needed no wait. */
   begin(tenant: TenantSlots, bytes: number): Promise<void> | null {
     if (this.#waiting.size === 0 && this.#fits(tenant, bytes)) {
       this.#take(tenant, bytes);
@@ -62,7 +62,7 @@ export class DiskSlots {
     });
   }
 
-  /** For TenantSlots. */
+  /** Releases a slot for TenantSlots. */
   end(tenant: TenantSlots, bytes: number): void {
     this.#used--;
     this.#bytes -= bytes;

@@ -13,7 +13,7 @@ const COMMIT_ROWS = 16_384;
 const COMMIT_JOURNAL_BYTES = 2 * 1024 * 1024;
 /** The disk's free space does not show an open transaction, so it must stay small compared with that. */
 const COMMIT_WAL_PART = 1 / 8;
-/** It is also committed after this idle time, or at this age. */
+/** A transaction is also committed after this idle time, or at this age. */
 const COMMIT_IDLE_MS = 50;
 const COMMIT_AGE_MS = 1_000;
 /** Delay before a failed commit is retried. Each failure costs a replay. */
@@ -59,12 +59,12 @@ export class CommitPace {
     this.#error = error;
   }
 
-  /** Since the last write. */
+  /** The time since the last write. */
   get idleMs(): number {
     return performance.now() - this.#writtenMs;
   }
 
-  /** `walBytes`: the bound of the WAL, which is lower on a nearly full disk. */
+  /** Whether the transaction is full. `walBytes` is the bound of the WAL, which is lower on a nearly full disk. */
   isFull(journalBytes: number, walBytes: number): boolean {
     const bytes = journalBytes + this.#appended.size * APPENDED_RECORD_MAX_BYTES;
     if (this.#rows * ROW_WAL_BYTES >= walBytes || bytes >= walBytes * COMMIT_WAL_PART) return true;

@@ -24,13 +24,13 @@ const REWRITE_GAIN_MIN_BYTES = 4 * MIB;
 const REWRITE_GAIN_MIN_PART = 1 / 10;
 
 export class DatabaseFile {
-  /** Open for writing, until the shard closes. */
+  /** The file's descriptor is open for writing, until the shard closes. */
   readonly fd: number;
   readonly path: string;
-  /** False for a database from before release 0.6.0, until it is rewritten. */
+  /** Whether the file can shrink. It is false for a database from before release 0.6.0, until it is rewritten. */
   readonly canShrink: boolean;
   readonly #db: Database;
-  /** null: the file has no holes. */
+  /** The pages in the WAL, or null if the file has no holes. */
   readonly #walPages: WalPages | null;
   /** The offsets of committed pages that may lie in holes. */
   readonly #unallocated = new Set<number>();
@@ -47,29 +47,32 @@ export class DatabaseFile {
     this.#walPages?.takeNew();
   }
 
-  /** Its length, once the open transaction is committed and checkpointed. */
+  /** The file's length, once the open transaction is committed and checkpointed. */
   get bytes(): number {
     return pragmaOf(this.#db, "page_count") * PAGE_BYTES;
   }
 
-  /** The part of that which holds no data. */
+  /** The part of the file's length that holds no data. */
   get unusedBytes(): number {
     return pragmaOf(this.#db, "freelist_count") * PAGE_BYTES;
   }
 
-  /** The bytes by which only a rewrite would shorten it; 0 if they are too few to matter. */
+  /** The bytes by which only a rewrite would shorten the file; 0 if they are too few to matter. */
   get rewriteGainBytes(): number {
     if (this.canShrink) return 0;
     const { bytes, unusedBytes } = this;
     return unusedBytes >= Math.max(REWRITE_GAIN_MIN_BYTES, bytes * REWRITE_GAIN_MIN_PART) ? unusedBytes : 0;
   }
 
-  /** By descriptor, because an open shard keeps working when its directory is renamed. */
+  /** The disk's free space, read by descriptor, because an open shard keeps working when its directory is renamed. */
   get diskFreeBytes(): number {
     return diskSpace(`/proc/self/fd/${this.fd}`).freeBytes;
   }
 
-  /** False for a WAL that an earlier release has left on a full disk. Its checkpoint would only use up the space that commits need. */
+  /**
+   * Whether the disk has space for a checkpoint. It is false for a WAL that an earlier release has left on a full disk. Its checkpoint
+   * would only use up the space that commits need.
+   */
   get fitsCheckpoint(): boolean {
     const stats = fstatSync(this.fd);
     const missingBytes = this.#committedBytes - Math.max(stats.size, allocatedBytes(stats));

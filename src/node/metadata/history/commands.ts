@@ -22,7 +22,7 @@ export function isCommand(session: Uint8Array, { puts }: Pick<Delta, "puts">): b
   return puts[0]?.key[0] === KEY_KIND_SNAPSHOT && Buffer.compare(session, NODE_SESSION_ID) === 0;
 }
 
-/** Only for a delta that isCommand accepts. */
+/** Decodes the command in a delta that isCommand accepts. */
 export function commandOf({ puts }: Pick<Delta, "puts">): SnapshotCommand {
   return JSON.parse(new TextDecoder().decode(puts[0]?.value)) as SnapshotCommand;
 }

@@ -132,7 +132,7 @@ test("snapshots keep their content through random changes, deletions of other sn
   await it.commit({ deletePrefixes: files.map(inodePrefix) });
   expect(await it.verify()).toBe(0);
   const { records } = await it.shard.range(NOTHING, null, 100, 1e6);
-  // Their values are shorter than their keys.
+  // These records' values are shorter than their keys.
   expect(it.shard.usage()).toEqual({ inodes: 2, bytes: records.reduce((sum, { key }) => sum + key.length, 0) });
   await it.shard.close();
 });

@@ -29,7 +29,7 @@ import {
   storeHold,
 } from "./tables.ts";
 
-/** In `meta`: the id of the newest snapshot ever created. */
+/** The key in `meta` for the id of the newest snapshot ever created. */
 const LAST_ID = "snapshotId";
 /** Kept counters are padded to this size, so that quotas count about as much as their row takes. */
 export const KEPT_COUNTERS_MIN_BYTES = 48;
@@ -39,9 +39,9 @@ export class History {
   readonly #total: RecordTotal;
   readonly #live: Statements;
   readonly #sizes: ChunkSizes;
-  /** null until the shard has the tables. */
+  /** The statements on the history tables, or null until the shard has those tables. */
   #statements: HistoryStatements | null = null;
-  /** Oldest first. */
+  /** The snapshots, oldest first. */
   #snapshots: readonly StoredSnapshot[] = [];
   #isPurging = false;
   #isCounting = false;
@@ -54,7 +54,7 @@ export class History {
     this.#live = live;
   }
 
-  /** After a rollback, and at the start. */
+  /** Reads the state from the database after a rollback, and at the start. */
   reload(): void {
     this.close();
     this.#statements = hasHistoryTables(this.#db) ? prepareHistoryStatements(this.#db) : null;
@@ -85,7 +85,7 @@ export class History {
     this.#statements = null;
   }
 
-  /** Only for a shard that has, or once had, a snapshot. */
+  /** The statements on the history tables. They exist only for a shard that has, or once had, a snapshot. */
   get sql(): HistoryStatements {
     if (this.#statements === null) throw new Error("the shard has no history tables");
     return this.#statements;
@@ -192,7 +192,7 @@ export class History {
     return this.#isPurging || this.#isCounting;
   }
 
-  /** One slice of that work. @throws SQLite's errors */
+  /** Runs one slice of the history's background work. @throws SQLite's errors */
   work(): void {
     if (this.#isPurging) this.#purge();
     else if (this.#isCounting) this.#isCounting = countSlice(this.sql);

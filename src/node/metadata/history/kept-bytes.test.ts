@@ -40,7 +40,7 @@ class Fixture {
     expect(await this.shard.commit({ session: SESSION, delta: makeDelta(++this.#id, parts), sizes, admit })).toMatchObject({ ok: true });
   }
 
-  /** Returns its size. */
+  /** Creates a snapshot and returns its size. */
   async snapshot(): Promise<number | null | undefined> {
     await this.shard.commit(commandRequest({ create: `s${++this.#id}`, token: 0 }));
     return (await this.shard.snapshots()).at(-1)?.bytes;
@@ -99,7 +99,7 @@ test("[VOLUME-8] snapshots add no live bytes, through random changes, crashes an
       async () => {
         const count = (await it.shard.snapshots()).length;
         expect(await it.liveBytes()).toBe(await plain.liveBytes());
-        // Its purge runs while the next one is measured.
+        // The deleted snapshot's purge runs while the next one is measured.
         if (count > 2) await it.deleteSnapshot(pick(count));
         expect(await it.snapshot()).toBe(await plain.liveBytes());
       },

@@ -14,7 +14,7 @@ import type { History } from "./history.ts";
 
 /** Rows of each table that one step passes at least. A directory may have gained millions of entries that the snapshot does not see. */
 const WINDOW_MIN_ROWS = 1_024;
-/** Above every key. */
+/** This bound sorts above every key. */
 const NO_END = new Uint8Array(RECORD_KEY_MAX_BYTES + 1).fill(0xff);
 
 export interface SnapshotParts {

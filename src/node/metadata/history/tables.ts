@@ -95,7 +95,7 @@ export function addHistorySizes(db: Database): void {
   addKeptCounts(db);
 }
 
-/** Oldest first. */
+/** Reads the snapshots, oldest first. */
 export function readSnapshots(db: Database): StoredSnapshot[] {
   using snapshots = db.prepare<Omit<StoredSnapshot, "holds">, []>(
     "SELECT id, name, seq, createdMs, inodes, token, bytes FROM snapshots ORDER BY id",

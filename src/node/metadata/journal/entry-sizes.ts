@@ -47,7 +47,7 @@ export function sizesEnd(file: Buffer, at: number, mark: Uint8Array, seed: numbe
   return end <= file.length && Bun.hash.crc32(file.subarray(start, end), seed) === file.readUInt32LE(at + CHECKSUM_AT) ? end : at;
 }
 
-/** `end`: from sizesEnd. */
+/** Decodes an entry's chunk sizes. `end` comes from sizesEnd. */
 export function readSizes(file: Buffer, at: number, end: number): SizeChanges {
   if (end === at) return {};
   const plain = Buffer.from(file.toString("latin1", at + HEADER_BYTES, end), "base64");

@@ -23,9 +23,9 @@ const NUMBER_BYTES = 8;
 /** Header, six numbers, session, four list lengths. */
 const FIXED_BYTES = HEADER_BYTES + 6 * NUMBER_BYTES + SESSION_ID_BYTES + 4 * 4;
 const BUMP_BYTES = 5 * NUMBER_BYTES;
-/** In addition to key, chunks and value: key length, link, number of chunks, value length. */
+/** A put's bytes in addition to key, chunks and value: key length, link, number of chunks, value length. */
 const PUT_FIXED_BYTES = 1 + NUMBER_BYTES + 4 + 4;
-/** In place of the number of chunks, for a put that appends. */
+/** This marker stands in place of the number of chunks, for a put that appends. */
 const APPEND = 0xffffffff;
 const BUFFER_MIN_BYTES = 64 * 1024;
 
@@ -33,7 +33,7 @@ const BUFFER_MIN_BYTES = 64 * 1024;
 export type DeltaEffects = Pick<Delta, "id" | "resolvedBelow" | "puts" | "deletes" | "deletePrefixes" | "bumps">;
 
 export interface JournalEntry extends SizeChanges {
-  /** 16 bytes. */
+  /** The session's id, of 16 bytes. */
   readonly session: Uint8Array;
   readonly delta: DeltaEffects;
   readonly seq: number;
@@ -41,7 +41,7 @@ export interface JournalEntry extends SizeChanges {
   readonly previousSeq: number;
   /** Deltas up to this one were known to be durable when the entry was written. */
   readonly syncedSeq: number;
-  /** When it was applied, milliseconds since the epoch. */
+  /** When the delta was applied, in milliseconds since the epoch. */
   readonly timeMs: number;
 }
 
@@ -60,7 +60,7 @@ export class EntryWriter {
   #buffer = Buffer.allocUnsafeSlow(BUFFER_MIN_BYTES);
   #at = FRAME_HEADER_BYTES;
 
-  /** `mark`: MARK_BYTES. */
+  /** `mark` is MARK_BYTES long. */
   constructor(mark: Uint8Array) {
     this.#mark = mark;
   }
@@ -160,7 +160,7 @@ function entryEnd(file: Buffer, at: number, mark: Uint8Array): number | null {
 
 export type EntryNumbers = Pick<JournalEntry, "seq" | "previousSeq" | "syncedSeq">;
 
-/** Those of an entry at `at`, unverified; null if the file is too short for one. */
+/** The numbers of an entry at `at`, unverified; null if the file is too short for one. */
 export function numbersAt(file: Buffer, at: number): EntryNumbers | null {
   if (at + FIXED_BYTES > file.length) return null;
   const start = at + HEADER_BYTES;
@@ -173,7 +173,7 @@ export function numbersAt(file: Buffer, at: number): EntryNumbers | null {
 
 /** An entry with only its sequence numbers decoded, because most entries in a journal are obsolete. */
 export interface FoundEntry extends EntryNumbers {
-  /** The offset behind it and its sizes. */
+  /** The offset behind the entry and its sizes. */
   readonly end: number;
   /** Byte strings share the memory of the file. */
   readonly read: () => JournalEntry;

@@ -24,7 +24,7 @@ function hashOf(entries: Buffer, key: number): number {
   return Bun.hash.xxHash32(entries, key >>> 0);
 }
 
-/** `frame`: space for the header, and the entries. */
+/** `frame` holds space for the header, and the entries. */
 export function writeFrameHeader(frame: Buffer, key: number): void {
   const entries = frame.subarray(FRAME_HEADER_BYTES);
   writeStart(frame, key);

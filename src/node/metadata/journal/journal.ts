@@ -49,7 +49,7 @@ class JournalFile {
   /** Sequence number of the last entry since the rotation, or 0. */
   lastSeq = 0;
   syncedSeq = 0;
-  /** Its entries are still needed, though it is not the current file. */
+  /** Whether the file's entries are still needed, though it is not the current file. */
   held = false;
 
   constructor(path: string) {
@@ -157,7 +157,7 @@ export class Journal implements DeltaLog {
     try {
       writeSync(file.file.fd, zeros, 0, ERASED_BYTES, file.length);
     } catch {
-      // They may then reappear. The disk is failing, so the client cannot rely on either outcome.
+      // The entries may then reappear. The disk is failing, so the client cannot rely on either outcome.
     }
   }
 

@@ -39,7 +39,7 @@ class Fixture {
   shard: SqliteShard;
   #id = 0;
 
-  /** "old": as releases before 0.6.0 created it. */
+  /** An "old" database is as releases before 0.6.0 created it. */
   static async create(kind: "new" | "old", records: number): Promise<Fixture> {
     const fixture = new Fixture();
     await makeShard(fixture.path, newMark());

@@ -14,7 +14,7 @@ import type { ShardWal } from "../checkpoint/wal.ts";
 import { PAGE_BYTES } from "../tables/database.ts";
 import { toNodeError } from "../tables/errors.ts";
 
-/** Less is not worth a checkpoint. */
+/** Less unused space than this is not worth a checkpoint. */
 export const UNUSED_MIN_BYTES = MIB;
 /** New records often reuse the pages within this time. It also exceeds the delay after a failed commit, whose retry must come first. */
 const DELAY_MS = 1_500;
@@ -26,7 +26,7 @@ const PAUSE_MS = 10;
 const PAGES_AT_ONCE = 16;
 /** SQLite searches the list of unused pages for each one that it cuts off. Without a bound on that list, the time would be quadratic. */
 const BACKLOG_MAX_BYTES = 128 * MIB;
-/** Above that bound, this part of each step shortens the list, and the rest makes way for further deletions. */
+/** Above BACKLOG_MAX_BYTES, this part of each step shortens the list, and the rest makes way for further deletions. */
 const CATCH_UP_PART = 1 / 4;
 /** No deletion waits longer for the steps, because other changes queue behind it. */
 const HOLD_MAX_MS = 250;
@@ -46,7 +46,7 @@ export class Shrinker {
   readonly #parts: ShrinkerParts;
   readonly #stopping = new AbortController();
   #running: Promise<void> | null = null;
-  /** For a database that cannot shrink: its unused bytes after the last run. */
+  /** The unused bytes after the last run, for a database that cannot shrink. */
   #keptBytes: number;
   /** The unused bytes that deletions may leave without waiting; null unless the file is being cut. */
   #backlogBytes: number | null = null;
@@ -120,7 +120,7 @@ export class Shrinker {
     this.#keptBytes = keptBytes;
   }
 
-  /** Also waits for a backup: without checkpoints, each step would only add to the WAL. */
+  /** Pauses, and also waits for a backup: without checkpoints, each step would only add to the WAL. */
   async #pause(ms: number): Promise<void> {
     const stop = this.#stopping.signal;
     await pause(ms, stop);
@@ -140,7 +140,7 @@ export class Shrinker {
     }
   }
 
-  /** True if no unused page is left. */
+  /** Cuts unused pages off the file. Returns true if no unused page is left. */
   #cutStep(): boolean {
     const { db, file, wal } = this.#parts;
     const endMs = performance.now() + STEP_MS;

@@ -11,13 +11,13 @@ import { closeDatabase, openShardDatabase, prepareStatements } from "../tables/d
 import { journalFraming } from "../tables/journal-key.ts";
 import { journalMark } from "../tables/journal-mark.ts";
 
-/** Their journals have at least 8 MiB, and each takes three descriptors. */
+/** The most shards that are handled. Their journals have at least 8 MiB, and each takes three descriptors. */
 const SHARDS_MAX = 32;
 
 const hasJournal = (file: string): boolean =>
   journalPaths(`${file}-journal`).some((path) => (statSync(path, { throwIfNoEntry: false })?.size ?? 0) > 0);
 
-/** `files`: databases that are not open. @throws system errors */
+/** `files` are databases that are not open. @throws system errors */
 export function emptySpentJournals(files: readonly string[]): void {
   using held = new DisposableStack();
   // All are closed first, because closing a database checkpoints it, which could take the freed space.
@@ -29,7 +29,7 @@ export function emptySpentJournals(files: readonly string[]): void {
         held.adopt(new ShardLock(file), (lock) => lock.release());
         const { seq, journal } = inspect(file);
         held.defer(() => journal.close());
-        // It throws for a journal that has lost entries, whose evidence must stay.
+        // entriesAfter throws for a journal that has lost entries, whose evidence must stay.
         if (journal.entriesAfter(seq).length > 0) markUnfinished(file);
         return [{ seq, journal }];
       } catch {
@@ -40,7 +40,7 @@ export function emptySpentJournals(files: readonly string[]): void {
   for (const { seq, journal } of shards) journal.emptySpent(seq);
 }
 
-/** `seq`: the last delta that is durable in the database. */
+/** The returned `seq` is the last delta that is durable in the database. */
 function inspect(file: string): { seq: number; journal: Journal } {
   if (hasWal(file)) syncPath(`${file}-wal`);
   using db = openShardDatabase(file);

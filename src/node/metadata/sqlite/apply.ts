@@ -26,7 +26,9 @@ import { type RecordTotal, type ReplacedRow, recordBytes, recordCrc, type Statem
 import { DROP_AT_ONCE_MAX, type Drops } from "../tables/drops.ts";
 import { NO_COUNTERS } from "../tables/reads.ts";
 
-/** Kind and inode. A shorter prefix would delete the records of many inodes, whose leases could not be recalled. */
+/**
+ * The shortest prefix has a kind and inode. A shorter prefix would delete the records of many inodes, whose leases could not be recalled.
+ */
 const DELETE_PREFIX_MIN_BYTES = 9;
 /** Records and references that are written in one step of settling: half a millisecond of work, more for large values. */
 const STEP_ITEMS = 128;
@@ -347,7 +349,7 @@ export class DeltaApplier {
   }
 }
 
-/** All steps at once. */
+/** Runs all steps at once. */
 function finish(steps: Iterable<void>): void {
   for (const _ of steps);
 }

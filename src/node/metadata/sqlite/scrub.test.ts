@@ -9,7 +9,7 @@ import { corruptionOfCopy } from "./scrub.ts";
 import { SqliteShard } from "./shard.ts";
 
 const PAGE_BYTES = 4_096;
-/** Enough for several steps of each table. */
+/** These records are enough for several steps of each table. */
 const RECORDS = 500;
 const CHUNKS_OF_RECORD = 10;
 

@@ -22,7 +22,7 @@ const PLAIN_KEY = { counters: "ino", chunk_refs: "id" };
 type Key = RowPosition["after"];
 
 interface TableStep extends Omit<ScrubStep, "next"> {
-  /** null: the table has ended. */
+  /** The step's last key, or null if the table has ended. */
   readonly last: Key | null;
 }
 
@@ -69,7 +69,7 @@ export function scrubStep(db: Database, from: RowPosition | null): ScrubStep & {
   return { ...found, next: next === undefined ? null : { table: next, after: 0 } };
 }
 
-/** In SQLite's order, where numbers precede blobs. */
+/** Compares keys in SQLite's order, where numbers precede blobs. */
 function isAbove(key: Key, other: Key): boolean {
   if (typeof key === "number") return typeof other === "number" && key > other;
   return typeof other === "number" || Buffer.compare(key, other) > 0;

@@ -13,7 +13,7 @@ import { tryLockByte } from "#ffi/libc/flock.ts";
 const PENDING_BYTE = 0x4000_0000;
 
 export class ShardLock {
-  /** Of the database file. */
+  /** The descriptor of the database file. */
   readonly fd: number;
 
   /** Creates an empty file if there is none. @throws NodeError "io" if the shard is in use; system errors */

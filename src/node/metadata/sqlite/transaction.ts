@@ -29,7 +29,7 @@ interface TransactionParts {
   readonly sizes: ChunkSizes;
   readonly total: RecordTotal;
   readonly journal: DeltaLog;
-  /** null: the log is shared, and has no frames. */
+  /** The key of the journal's frames, or null if the log is shared, and has no frames. */
   readonly journalKey: number | null;
   readonly wal: ShardWal;
   readonly pace: CommitPace;
@@ -105,7 +105,7 @@ export class ShardTransaction {
   get wasBegun(): boolean {
     return this.#wasBegun;
   }
-  /** False from commitWithoutSync() until the next commit. */
+  /** Whether the last commit was synced. It is false from commitWithoutSync() until the next commit. */
   get isCommitSynced(): boolean {
     return this.#isCommitSynced;
   }

@@ -7,7 +7,7 @@ import { KIB } from "#common/protocol/limits.ts";
  */
 export const CHUNK_CHARGE_MIN_BYTES = 4 * KIB;
 
-/** `bytes`: the chunk's stored size, which is 0 if it is lost. */
+/** A chunk's cost in a quota. `bytes` is the chunk's stored size, which is 0 if it is lost. */
 export function chargedBytes(bytes: number): number {
   return bytes === 0 ? 0 : Math.max(bytes, CHUNK_CHARGE_MIN_BYTES);
 }

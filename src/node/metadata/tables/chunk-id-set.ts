@@ -4,7 +4,7 @@
  */
 import { Database } from "bun:sqlite";
 
-/** About 1.5 million ids. */
+/** The cache holds about 1.5 million ids. */
 const CACHE_KIB = 64 * 1_024;
 const PAGE_IDS = 4_096;
 
@@ -41,7 +41,7 @@ export class ChunkIdSet implements Disposable, Iterable<Id> {
     return this.#db.query<{ count: number }, [Id]>(sql).all(id)[0]?.count ?? 0;
   }
 
-  /** In ascending order. Ids may be deleted meanwhile. */
+  /** Yields the ids in ascending order. Ids may be deleted meanwhile. */
   *pages(): Generator<Id[]> {
     const page = this.#db.query<{ id: Id }, [Id, number]>("SELECT id FROM ids WHERE id > ? ORDER BY id LIMIT ?");
     // One zero byte sorts before every id.

@@ -61,7 +61,7 @@ test("[NODE-7, NODE-8] a namespace pays for a chunk while it is referenced, and 
   expect(shard.chunkSums()).toEqual(sums(10_000, 10_100));
   await shard.forgetChunks([idOf(1), idOf(2)]);
   expect(shard.chunkSums()).toEqual(sums(10_000, 10_000));
-  // It was deleted, and stored again with another size.
+  // The chunk was deleted, and stored again with another size.
   await put(7, [sized(3, 30_000)]);
   expect(shard.chunkSums()).toEqual(sums(40_000, 40_000));
 });

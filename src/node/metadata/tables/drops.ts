@@ -43,7 +43,7 @@ export class Drops {
     this.#sql = sql;
   }
 
-  /** After a rollback, and at the start. */
+  /** Reads the state from the database after a rollback, and at the start. */
   reload(): void {
     this.#noted.clear();
     for (const { prefix } of this.#sql.allDrops.all()) this.#noted.set(byteText(prefix), this.#history.dropSeq(prefix));

@@ -26,7 +26,7 @@ export function isCorruption(error: unknown): error is NodeError {
   return error instanceof NodeError && error.code === "damaged";
 }
 
-/** For work on several shards, which one corrupt shard must not stop. null: this one is corrupt. */
+/** The result of `work`, or null if its shard is corrupt. One corrupt shard must not stop work on several. */
 export async function unlessCorrupt<T>(work: () => MaybePromise<T>): Promise<T | null> {
   try {
     return await work();

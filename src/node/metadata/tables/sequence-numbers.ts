@@ -8,7 +8,7 @@ import type { Statements } from "./database.ts";
 /** Numbers in a run. */
 const SEQ_RUN = 2 ** 24;
 
-/** No higher number has been used. */
+/** The highest reserved sequence number. No higher one has been used. */
 export function reservedSeqOf(sql: Pick<Statements, "getMeta">): number {
   return sql.getMeta.get("seqReserved")?.value ?? 0;
 }
@@ -39,7 +39,7 @@ export class SequenceNumbers {
     this.#last += count;
   }
 
-  /** To be called in the transaction before its commit. @returns whether it has reserved more @throws SQLite's errors */
+  /** Call this in the transaction before its commit. @returns whether it has reserved more @throws SQLite's errors */
   reserve(): boolean {
     this.#reserving = this.#reserved;
     // Reserve half a run early, so that the reservation is durable long before its first number is used.

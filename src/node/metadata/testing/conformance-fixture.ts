@@ -46,7 +46,7 @@ export interface EngineUnderTest {
   readonly read: (key: Uint8Array) => Promise<StoredRecord | null>;
 }
 
-/** To be called in a describe: each of its tests gets an engine of its own. */
+/** Call this in a describe: each of its tests gets an engine of its own. */
 export function engineUnderTest(makeFixture: () => EngineFixture): EngineUnderTest {
   let fixture: EngineFixture;
   let engine: MetadataEngine;

@@ -4,7 +4,7 @@ import type { PageTable } from "#common/dashboard/page-data.ts";
 import { printable } from "#common/process/printable.ts";
 import { type ClientSample, type ClientSource, type RatedClient, rankClients, sampleClients } from "#common/protocol/model/client-loads.ts";
 
-/** `kiseki clients` lists them all. */
+/** The most clients that are shown. `kiseki clients` lists them all. */
 const CLIENTS_MAX = 50;
 /** Rates over a shorter time would jump, so a sample serves as the base for at least this long. */
 const BASE_MIN_AGE_MS = 1_000;

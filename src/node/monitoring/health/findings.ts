@@ -22,9 +22,9 @@ export class Findings {
   /** Called when a shard is first known to be corrupt, possibly within the read that has found it. */
   readonly #onCorruptShard: (tenant: string) => void;
   readonly #logger: Logger;
-  /** By <tenant>/<namespace>. */
+  /** The corrupt shards, by <tenant>/<namespace>. */
   readonly #shards = new Map<string, ShardName & { readonly logged: Set<string> }>();
-  /** By <tenant>/<id>. */
+  /** The faulty chunks, by <tenant>/<id>. */
   readonly #chunks = new Map<string, ChunkName>();
 
   constructor(logger: Logger, onCorruptShard: (tenant: string) => void = () => undefined) {
@@ -45,7 +45,7 @@ export class Findings {
     return this.#shards.size > 0 && this.#shards.has(`${tenant}/${namespace}`);
   }
 
-  /** `found`: a corrupt record, the error of a corrupt database, or null if another node or an earlier run has found it. */
+  /** `found` is a corrupt record, the error of a corrupt database, or null if another node or an earlier run has found it. */
   addShard(tenant: string, namespace: string, found: string | NodeError | null): void {
     const known = this.#shards.get(`${tenant}/${namespace}`);
     const logged = known?.logged ?? new Set<string>();
@@ -65,7 +65,7 @@ export class Findings {
     if (this.#shards.delete(`${tenant}/${namespace}`)) this.#logger.info({ tenant, namespace }, "the namespace's corrupt metadata is gone");
   }
 
-  /** False if too many are known already. */
+  /** Records a faulty chunk. Returns false if too many are known already. */
   addChunk(chunk: ChunkName): boolean {
     if (this.#chunks.size >= NAMED_MAX) return false;
     this.#chunks.set(`${chunk.tenant}/${chunk.id}`, chunk);

@@ -12,7 +12,7 @@ export const nodeCounts = {
   batchedDeltas: 0,
   /** Deltas that were built on an outdated version of a record. */
   conflicts: 0,
-  /** By the kind of lease. One recall can name many inodes. */
+  /** The number of recalls, by the kind of lease. One recall can name many inodes. */
   recalls: { inode: 0, exclusive: 0, range: 0 },
   /** Leases that were recalled near a limit, and those that were not granted at one (coherence/leases/lease-budget.ts). */
   reclaimedLeases: 0,
@@ -33,9 +33,9 @@ export const nodeCounts = {
   collectionFailures: 0,
   /** Found by the current or the last scrub (scrubber.ts). */
   damagedChunks: 0,
-  /** ms since 1970; 0: not yet. */
+  /** The time of the last scrub in ms since 1970, or 0 if there was none yet. */
   scrubbedAt: 0,
-  /** Milliseconds since 1970; 0: not yet. */
+  /** The time of the last garbage collection in ms since 1970, or 0 if there was none yet. */
   collectedAt: 0,
 };
 
@@ -49,7 +49,7 @@ function countsOf(value: (counter: keyof ServerCounts) => number): ServerCounts 
 
 export const NO_SERVER_COUNTS = countsOf(() => 0);
 
-/** Those of this process. */
+/** The counts of this process. */
 export function serverCounts(): ServerCounts {
   return countsOf((counter) => nodeCounts[counter]);
 }

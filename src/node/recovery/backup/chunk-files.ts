@@ -16,7 +16,7 @@ function pathOfChunk(directory: string, name: string): string {
   return `${directory}/${name.slice(0, 2)}/${name}`;
 }
 
-/** By id, the highest name number in a directory, if it is above 0. */
+/** Each chunk's highest name number in a directory, if it is above 0. */
 async function numbersIn(store: BackupStore, directory: string): Promise<Map<string, number>> {
   const numbers = new Map<string, number>();
   for await (const file of store.files(directory)) {
@@ -40,7 +40,7 @@ export function readFrom({ store, directory }: ChunkFiles): ReadChunk {
   };
 }
 
-/** `isSuspect`: whether a listed copy must be read before a backup relies on it. */
+/** `isSuspect` says whether a listed copy must be read before a backup relies on it. */
 export async function openFilesTarget(
   { store, directory }: ChunkFiles,
   isSuspect?: (id: string, file: StoredFile) => boolean,

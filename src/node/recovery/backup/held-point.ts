@@ -27,7 +27,7 @@ export async function holdPoint(store: BackupStore, name: string, warn: (line: s
   return held.move();
 }
 
-/** False if a restore holds the backup, which then stays. */
+/** Deletes a backup. Returns false if a restore holds the backup, which then stays. */
 export async function removeUnlessHeld(store: BackupStore, name: string): Promise<boolean> {
   const isHeld = (): Promise<boolean> => store.isHeld(pointPath(name, HELD_FILE));
   if (await isHeld()) return false;

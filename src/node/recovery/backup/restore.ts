@@ -25,13 +25,13 @@ import { markCorrupt } from "./suspect-chunks.ts";
 
 export interface RestoreJob {
   readonly store: BackupStore;
-  /** null verifies everything and writes nothing. */
+  /** The directory to restore into, or null to verify everything and write nothing. */
   readonly dataDir: string | null;
-  /** Absent: the chunks go into `dataDir`. */
+  /** The object store for the chunks. If it is absent, the chunks go into `dataDir`. */
   readonly chunkStore?: ObjectStoreAddress | undefined;
   /** The name of a backup; null: the newest. */
   readonly point: string | null;
-  /** Absent: everything. A namespace needs `dataDir`. */
+  /** The part to restore; if it is absent, everything. A namespace needs `dataDir`. */
   readonly selection?: Selection | undefined;
   /** Merged into the restored directory, with those of all later backups. */
   readonly revocations?: readonly RevocationSource[];
@@ -46,7 +46,7 @@ export interface RestoreReport {
   readonly chunks: number;
   readonly damages: number;
   readonly madeAt: string;
-  /** Absent when nothing was written. */
+  /** The report on revocations, which is absent when nothing was written. */
   readonly revocations?: RevocationReport;
 }
 

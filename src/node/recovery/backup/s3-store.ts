@@ -19,12 +19,12 @@ import { StoreLock } from "./store-lock.ts";
 const PART_BYTES = 4 * MIB;
 const PART_DIGITS = 8;
 
-/** Of the notices of deletions. */
+/** The directory of the deletion notices. */
 const NOTICES = "notices";
 
 export class S3Store implements BackupStore {
   readonly #client: S3Client;
-  /** Ends with a slash, unless it is empty. */
+  /** The key prefix, which ends with a slash, unless it is empty. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
   /** A backup has no ledger, so the notices alone fence its deletions (src/node/chunks/fence/deletion-fence.ts). */

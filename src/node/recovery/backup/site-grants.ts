@@ -56,7 +56,7 @@ export class SiteGrants {
     return { files: [], parts };
   }
 
-  /** null: they are too many. */
+  /** The revocations and grants as files, or null if they are too many. */
   #asFiles(): Site["files"] | null {
     const { revoked, records } = this.#sources;
     if (records.hasDatabase) return null;
@@ -67,7 +67,7 @@ export class SiteGrants {
     return files.reduce((bytes, [path, content]) => bytes + path.length + content.length, 0) > INLINE_MAX_BYTES ? null : files;
   }
 
-  /** Their lines are sorted, so that all nodes of a cluster write the same. */
+  /** The parts' lines are sorted, so that all nodes of a cluster write the same. */
   *#parts(): Generator<[part: string, text: string]> {
     const { revoked, records } = this.#sources;
     for (const [digits, entries] of Map.groupBy(revoked.lines, ([name]) => name.slice(0, PART_DIGITS)))

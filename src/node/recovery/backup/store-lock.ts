@@ -22,7 +22,10 @@ const READER_PREFIX = "reader-";
 /** The heartbeat is a second object, because a write must never bring a removed lock back. */
 const HEARTBEAT_SUFFIX = ".alive";
 const HEARTBEAT_MS = 60_000;
-/** By the store's clock. It outlasts an outage of the store, and SQLite's check of a large namespace, which blocks the heartbeat. */
+/**
+ * A lock's lifetime, by the store's clock. It outlasts an outage of the store, and SQLite's check of a large namespace, which blocks the
+ * heartbeat.
+ */
 const EXPIRY_MINUTES = 10;
 /** Of backups that start together, the one with the lowest name waits this long for the others to withdraw. */
 const WITHDRAWAL = { everyMs: 200, timeoutMs: 3_000 };
@@ -47,7 +50,7 @@ export class StoreLock {
   readonly #reads: string | undefined;
   readonly #released = new AbortController();
 
-  /** With `reads`, it is the lock of that file's reader. */
+  /** With `reads`, this is the lock of that file's reader. */
   constructor(store: BackupStore, reads?: string) {
     this.#name = (reads === undefined ? "" : READER_PREFIX) + crypto.randomUUID();
     this.#reads = reads;

@@ -4,7 +4,7 @@ import type { ChunkNames } from "#node/chunks/chunk-names.ts";
 export interface StoredFile {
   readonly name: string;
   readonly bytes: number;
-  /** By the store's clock. */
+  /** The modification time, by the store's clock. */
   readonly modifiedMs: number;
 }
 
@@ -14,12 +14,12 @@ export interface BackupStore {
   requireOwnPlace(): Promise<void>;
   /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
   files(directory: string): AsyncIterable<string>;
-  /** As files, with their sizes and times. */
+  /** Lists the same files as `files`, with their sizes and times. */
   entries(directory: string): AsyncIterable<StoredFile>;
   directories(directory: string): Promise<string[]>;
   /** Creates or replaces a file, durably. */
   put(path: string, content: Uint8Array): Promise<void>;
-  /** null: there is no such file. */
+  /** The file's content, or null if there is no such file. */
   get(path: string): Promise<Uint8Array | null>;
   /** Like put, for files that may exceed memory. Such a file must be read with `read`. */
   write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
@@ -37,7 +37,7 @@ export interface BackupStore {
   confirmLock?(): Promise<void>;
   /** Announces a reader of the file, until the result is disposed or the process dies. It excludes nobody. */
   hold(path: string): Promise<AsyncDisposable>;
-  /** Whether the file has such a reader. Only the holder of the lock may ask. */
+  /** Whether the file has a reader that `hold` has announced. Only the holder of the lock may ask. */
   isHeld(path: string): Promise<boolean>;
   close(): MaybePromise<void>;
 }

@@ -22,7 +22,7 @@ const CORRUPT = new Uint8Array();
 
 export async function openStored(directory: DataDirectory): Promise<StoredChunks> {
   if (readPlace(directory.chunksPlace) === null) {
-    // Not through LocalChunkStore, which would remove the node's temporary files.
+    // The reads bypass LocalChunkStore, which would remove the node's temporary files.
     const store = new DirectoryStore(directory.path);
     return {
       of: (tenant) => readFrom({ store, directory: relative(directory.path, directory.chunks(tenant)) }),

@@ -14,7 +14,7 @@ import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-sn
 import { DirectoryStore } from "./directory-store.ts";
 import { problemsOfCopy, verifyReplicas } from "./verify-replicas.ts";
 
-/** Up to 4 MiB each: enough to keep a store and a network busy. */
+/** This many chunks, of up to 4 MiB each, keep a store and a network busy. */
 const CHUNKS_AT_ONCE = 8;
 
 type OnCorruption = (line: string) => void;

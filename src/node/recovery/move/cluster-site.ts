@@ -55,9 +55,9 @@ export class ClusterSite implements Site {
   readonly #move: ClusterMove;
   readonly #etcd: EtcdClient;
   readonly #prefix: string;
-  /** Including this one. */
+  /** The number of moves, including this one. */
   readonly #moves: number;
-  /** True while no node has run, and no other switch was committed. */
+  /** Conditions that hold while no node has run, and no other switch was committed. */
   readonly #unchanged: Compare[] = [];
   /** The owners keep the scanned chunks until this run ends, because the switch will require their copies. */
   readonly #holds = new AsyncDisposableStack();
@@ -128,7 +128,7 @@ export class ClusterSite implements Site {
     throw new Error("no copy to this store has finished on this node; start the cluster, and run the command without --switch first");
   }
 
-  /** Also saves the references for the switch. */
+  /** Yields the references in the owners' metadata, and saves them for the switch. */
   async *#scanOwners(journal: CopyJournal): AsyncGenerator<ReferencePage> {
     const { file, directory, stop } = this.#move;
     const work = new DataDirectory(join(moveDirectory(directory.path), "metadata"));
@@ -161,7 +161,7 @@ export class ClusterSite implements Site {
   async #record(reservation: string): Promise<void> {
     const change = { put: this.#prefix + Key.moves(), value: `${this.#moves} ${reservation}` };
     if ((await this.#below(Key.node.below())).size === 0) await this.#etcd.txn(this.#unchanged, [change]);
-    // Not by the transaction's result, which may be that of a retry.
+    // The record is read back, because the transaction's result may be that of a retry.
     if ((await this.timeline.lastMove()).reservation !== reservation)
       throw new Error("a node has run during the switch, so the old store stays in use; stop all nodes, and run the command again");
   }

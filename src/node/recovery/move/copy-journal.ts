@@ -59,7 +59,7 @@ export class CopyJournal implements Disposable {
     for (const { tenant, id } of rows.iterate()) yield { tenant, shard: null, ids: [id] };
   }
 
-  /** False if none were ever saved. */
+  /** Whether references were ever saved. */
   get hasReferences(): boolean {
     return this.#db.query("SELECT 1 FROM pragma_user_version WHERE user_version = 1").get() !== null;
   }

@@ -11,10 +11,10 @@ import type { Site } from "./site.ts";
 export interface CopyCounts {
   chunks: number;
   chunksDone: number;
-  /** Those that the target lacked. */
+  /** The number of chunks that the target lacked. */
   newChunks: number;
   newBytes: number;
-  /** In the target, but no longer in the old store. */
+  /** The number of chunks that are in the target, but no longer in the old store. */
   leftoverChunks: number;
   damages: number;
 }
@@ -33,7 +33,7 @@ export interface StoreCopy {
 
 export const NOTHING_COPIED: Readonly<CopyCounts> = { chunks: 0, chunksDone: 0, newChunks: 0, newBytes: 0, leftoverChunks: 0, damages: 0 };
 
-/** `before`: the counts of this run's earlier pass. @throws the stores' errors, and the reason of `stop` */
+/** `before` has the counts of this run's earlier pass. @throws the stores' errors, and the reason of `stop` */
 export async function copyStore(
   job: StoreCopy,
   referenced: TenantChunkIds,

@@ -45,7 +45,7 @@ export interface MoveJob extends Pick<StoreCopy, "isSwitch" | "stop" | "onProgre
 export interface MoveReport extends Omit<CopyCounts, "chunksDone"> {
   readonly from: string;
   readonly to: string;
-  /** They stay in their own stores. */
+  /** The tenants that stay in their own stores. */
   readonly placedTenants: readonly string[];
   readonly switched: boolean;
 }

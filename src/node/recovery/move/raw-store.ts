@@ -29,17 +29,17 @@ export interface StoreAddress {
 /** One tenant's chunks, each with its trailer. */
 export interface RawChunks {
   list(): AsyncIterable<NamedObject>;
-  /** null if it is missing. */
+  /** The chunk's bytes, or null if it is missing. */
   get(name: string): Promise<Uint8Array | null>;
-  /** Creates or replaces it, atomically and durably. */
+  /** Creates or replaces a chunk, atomically and durably. */
   put(name: string, stored: Uint8Array): Promise<void>;
 }
 
 export interface RawStore extends AsyncDisposable {
   readonly name: string;
-  /** null: the data directory, where chunks have no numbered names either. */
+  /** The store's records, or null for the data directory, where chunks have no numbered names either. */
   readonly records: StoreRecords | null;
-  /** null: a directory. */
+  /** The object store, or null for a directory. */
   readonly place: ObjectPlace | null;
   of(tenant: string): RawChunks;
 }

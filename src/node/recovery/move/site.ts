@@ -8,7 +8,7 @@ import type { RawStore, StoreAddress } from "./raw-store.ts";
 export interface References {
   /** The switch will tolerate the fault of any other chunk. */
   readonly isExact: boolean;
-  /** It can be read once. */
+  /** The pages of references, which can be read only once. */
   readonly pages: AsyncIterable<ReferencePage> | Iterable<ReferencePage>;
 }
 
@@ -21,7 +21,7 @@ export interface Site extends AsyncDisposable {
   readonly isAhead: boolean;
   /** The reservation of a switch that was committed, but perhaps not finished. */
   readonly committed: string | null;
-  /** For a node that finds its old store closed. */
+  /** The advice for a node that finds its old store closed. */
   readonly remedy: string;
   tenants(): Promise<string[]>;
   /** See chunk-names.ts. */

@@ -14,15 +14,15 @@ import type { RawStore } from "./raw-store.ts";
 export interface Applicant {
   readonly cluster: string;
   readonly dataDir: string;
-  /** Those whose chunks go there. */
+  /** The tenants whose chunks go to the store. */
   readonly tenants: readonly string[];
-  /** The same in each run of this move or restore, and in no other metadata's. */
+  /** An id that is the same in each run of this move or restore, and in no other metadata's. */
   readonly home: string;
   /** A store that this metadata has claimed before, or a copy of one, may be used again. */
   readonly timeline: Timeline;
   /** The store that is in use; null for the data directory or a backup. */
   readonly source: StoreRecords | null;
-  /** Finishes the copy. */
+  /** The command that finishes the copy. */
   readonly command: string;
 }
 

@@ -27,7 +27,7 @@ export class Calls<Remote extends Functions<Remote>, Own extends Functions<Own>>
   #lastId = 0;
   #isClosed = false;
 
-  /** `own`: the functions that the other side may call. */
+  /** `own` has the functions that the other side may call. */
   constructor(channel: Channel, own: Own) {
     this.#channel = channel;
     this.#own = own;

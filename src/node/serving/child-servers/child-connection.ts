@@ -18,7 +18,7 @@ export interface ChildServices extends ChunkServices {
 }
 
 export class ChildConnection extends ChunkConnection {
-  /** null: the certificate names no tenant. */
+  /** The peer's role, or null if the certificate names no tenant. */
   readonly role: PeerRole | null;
   readonly #services: ChildServices;
   readonly #connection: Connection;

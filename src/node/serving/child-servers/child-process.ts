@@ -8,7 +8,10 @@ import type { Channel } from "./channel.ts";
 import { ChildServer } from "./child-server.ts";
 import type { StartedServer } from "./supervised-server.ts";
 
-/** Its settings arrive on the channel, so its arguments contain no secret. `index` is for ps. @throws the system's error */
+/**
+ * Starts a chunk server. Its settings arrive on the channel, so its arguments contain no secret. `index` is for ps.
+ * @throws the system's error
+ */
 export function spawnServer(index: number): StartedServer {
   const inbox = new EventEmitter();
   const channel: Channel = {
@@ -17,11 +20,11 @@ export function spawnServer(index: number): StartedServer {
       try {
         child.send(message);
       } catch {
-        // It has ended, which `exited` reports.
+        // The child has ended, which `exited` reports.
       }
     },
   };
-  // Not an upgraded file: both ends of the channel must be of one release.
+  // The child must not run an upgraded file: both ends of the channel must be of one release.
   const { command, argv0 } = sameProgram();
   const child = Bun.spawn([...command, "chunk-server", String(index)], {
     argv0,

@@ -6,20 +6,20 @@ import { addCounts, nodeCounts, serverCounts } from "#node/monitoring/health/nod
 import type { ServerReport } from "./messages.ts";
 
 export interface ViewedServer {
-  /** null until it has listened once. */
+  /** The server's port, or null until it has listened once. */
   readonly port: number | null;
-  /** null unless it is listening. */
+  /** The server's process id, or null unless it is listening. */
   readonly pid: number | null;
   readonly restarts: number;
-  /** Why its last run has ended. */
+  /** Why the server's last run has ended. */
   readonly failure: string | null;
-  /** At most a second old. */
+  /** The server's report, which is at most a second old. */
   readonly report: ServerReport;
 }
 
 export interface ViewedServers {
   readonly all: readonly ViewedServer[];
-  /** The content that they have transferred, by tenant. */
+  /** The content that the servers have transferred, by tenant. */
   readonly tenantBytes: ReadonlyMap<string, number>;
   /** Updates the reports, as far as the servers respond soon. */
   refresh(): Promise<void>;
@@ -58,7 +58,7 @@ export function withServers({ all }: ViewedServers): Pick<ServerReport, "counts"
   };
 }
 
-/** None if the node has no servers. */
+/** The dashboard's table of chunk servers. The list is empty if the node has none. */
 export function serverTables({ all }: ViewedServers): PageTable[] {
   if (all.length === 0) return [];
   return [

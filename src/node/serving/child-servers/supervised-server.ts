@@ -24,7 +24,7 @@ import type { ViewedServer } from "./server-view.ts";
 
 /** A server that has missed this many checks in a row is replaced. They are counted, not timed, so that a frozen node blames no server. */
 const MISSED_CHECKS_MAX = 10;
-/** The same before its first response, when all servers start at once. */
+/** The limit on missed checks before a server's first response, when all servers start at once. */
 const MISSED_AT_START_MAX = 60;
 /** The pause before a restart doubles from the first to the longest, and starts over after a run of STABLE_MS. */
 const RESTART = { firstMs: 100, maxMs: 30_000 };
@@ -37,16 +37,16 @@ export interface StartedServer {
   readonly channel: Channel;
   /** Resolves with the cause, such as "exited with 1". */
   readonly exited: Promise<string>;
-  /** Ends it at once, like SIGKILL. */
+  /** Ends the server at once, like SIGKILL. */
   kill(): void;
 }
 
 export interface SupervisedParts {
   readonly start: () => StartedServer;
-  /** `lastPort`: that of its previous run, or null. */
+  /** The server's settings. `lastPort` is the port of its previous run, or null. */
   readonly settings: (lastPort: number | null) => ServerSettings;
   readonly authority: () => ChunkAuthority;
-  /** null: the node has no chunk cache. */
+  /** The cache's index, or null if the node has no chunk cache. */
   readonly cache: Pick<CacheIndex, "open"> | null;
   readonly revoked: Pick<RevokedList, "horizonMs">;
   readonly revocationCheck: RevocationCheck;
@@ -55,7 +55,7 @@ export interface SupervisedParts {
   readonly audit: Pick<AuditLog, "write">;
   readonly logger: Logger;
   readonly onTraffic: (traffic: CarriedTraffic) => void;
-  /** It has started listening, or has ended. */
+  /** Called when the server has started listening, or has ended. */
   readonly onChange: () => void;
 }
 
@@ -68,7 +68,7 @@ interface Run {
   report: ServerReport | null;
   missedChecks: number;
   isListening: boolean;
-  /** Why the node has killed it. */
+  /** Why the node has killed the process, or null if it has not. */
   failure: string | null;
 }
 
@@ -81,7 +81,7 @@ export class SupervisedServer implements ViewedServer {
   readonly #stopping = Promise.withResolvers<void>();
   #isStopping = false;
   #run: Run | null = null;
-  /** The totals of its earlier runs. */
+  /** The totals of the server's earlier runs. */
   #earlier: ServerTotals = { counts: NO_SERVER_COUNTS, requests: {}, objectRequests: {}, cpuSeconds: 0 };
 
   constructor(parts: SupervisedParts) {
@@ -98,7 +98,7 @@ export class SupervisedServer implements ViewedServer {
     return this.#run?.isListening === true ? this.#run.process.pid : null;
   }
 
-  /** As of the last check. The totals include earlier runs. */
+  /** The server's report as of the last check. The totals include earlier runs. */
   get report(): ServerReport {
     const now = this.#run?.report;
     return now == null ? { ...this.#earlier, connections: 0, inFlight: 0, residentBytes: 0 } : { ...now, ...addTotals(this.#earlier, now) };
@@ -194,7 +194,7 @@ export class SupervisedServer implements ViewedServer {
 
   #kill(run: Run, failure: string): void {
     if (run !== this.#run || run.failure !== null) return;
-    // It is down from now on, though a hung disk may keep the process from ending.
+    // The server is down from now on, though a hung disk may keep the process from ending.
     [run.failure, this.failure, run.isListening] = [failure, failure, false];
     run.process.kill();
     this.#parts.onChange();

@@ -15,7 +15,7 @@ export interface GrantFacts extends GrantValidity {
 /** A client, as its certificate names it. */
 export interface ChunkClient {
   readonly tenant: string;
-  /** null: the tenant's own credentials. */
+  /** The client's grant, or null for the tenant's own credentials. */
   readonly grant: GrantFacts | null;
 }
 
@@ -23,16 +23,16 @@ export interface TenantFacts {
   /** How long these facts may be used, counted from the question. `watch` can end that earlier. */
   readonly validMs: number;
   readonly isShredded: boolean;
-  /** False at a cluster node that is cut off from etcd, and so learns of no revocation. */
+  /** Whether grants are served. It is false at a cluster node that is cut off from etcd, and so learns of no revocation. */
   readonly servesGrants: boolean;
   /** Changes when a namespace is deleted, which ends all earlier results of `readable`. */
   readonly generation: number;
-  /** The name numbers of its renamed chunks, by hexadecimal id: see chunk-names.ts. */
+  /** The name numbers of the tenant's renamed chunks, by hexadecimal id: see chunk-names.ts. */
   readonly renamed: readonly (readonly [id: string, number: number])[];
 }
 
 export interface Upload {
-  /** As the client named it in hello. The owner checks that claim. */
+  /** The session, as the client named it in hello. The owner checks that claim. */
   readonly session: Uint8Array;
   readonly id: Uint8Array;
   /** Encrypted size. */
@@ -53,7 +53,7 @@ export interface Admission {
 
 export interface UploadResult {
   readonly ticket: number;
-  /** "failed": the chunk may have been stored nevertheless, and is then left to a sweep. */
+  /** The upload's outcome. After "failed", the chunk may have been stored nevertheless, and is then left to a sweep. */
   readonly outcome: "created" | "existed" | "failed";
 }
 

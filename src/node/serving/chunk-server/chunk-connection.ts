@@ -32,11 +32,11 @@ export interface ChunkServices {
   readonly traffic: TrafficTally;
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
   readonly audit: Pick<AuditLog, "write">;
-  /** null: the process has no fabric. */
+  /** The process's fabrics, or null if it has none. */
   fabrics(): Fabrics | null;
   /** Why the grant is no longer valid, or null. */
   ending(grant: GrantValidity): string | null;
-  /** Absent in a child process, which has no metadata. @throws NodeError */
+  /** Serves a snapshot read. It is absent in a child process, which has no metadata. @throws NodeError */
   readSnapshot?(client: ChunkClient, op: SnapshotReadOp, request: RequestOf<SnapshotReadOp>): Promise<Reply<SnapshotReadOp>>;
 }
 
@@ -54,7 +54,7 @@ export class ChunkConnection implements FrameHandler {
   #payer: Payer | null = null;
   #isClosed = false;
 
-  /** `client`: an error if the certificate is refused. */
+  /** `client` is an error if the certificate is refused. */
   constructor(services: ChunkServices, client: ChunkClient | NodeError, who: AuditedPeer) {
     this.#services = services;
     this.#client = client;
@@ -136,7 +136,7 @@ export class ChunkConnection implements FrameHandler {
     return chunkReply(await store.get(id, offset, length, undefined, isStream));
   }
 
-  /** Only this process's fabrics. Clients learn of the cluster from the tenant's owner. */
+  /** Lists only this process's fabrics. Clients learn of the cluster from the tenant's owner. */
   #discover(): Reply<"discover"> {
     return { response: { fabrics: [...(this.#services.fabrics()?.offers ?? [])], cluster: "", members: [], ttlMs: DISCOVER_TTL_MS } };
   }

@@ -14,7 +14,7 @@ interface LookupParts {
   readonly engine: Pick<MetadataEngine, "open">;
   readonly scheduler: FairScheduler;
   readonly member: Pick<Member, "nodes" | "peers" | "tenants">;
-  /** undefined: this node is not its owner. */
+  /** The tenant, or undefined if this node is not its owner. */
   owned(tenant: string): Tenant | undefined;
 }
 
@@ -58,8 +58,8 @@ export class ChunkLookups {
   }
 
   /**
-   * For each chunk, whether it is referenced; null: unknown.
-   * `isExact`: only the owner's "no" counts, because a replica may lack the newest references.
+   * Whether each chunk is referenced, or null if that is unknown. With `isExact`, only the owner's "no" counts, because a replica may lack
+   * the newest references.
    */
   async anywhere(lookup: ChunkLookup, isExact: boolean): Promise<(boolean | null)[]> {
     const { member, owned } = this.#parts;

@@ -17,13 +17,13 @@ import type { ChunkClient } from "./chunk-authority.ts";
 
 interface AllowanceParts extends RenewalParts {
   readonly member: Pick<Member, "lease" | "nodes" | "peers">;
-  /** undefined: this node is not its owner. */
+  /** The tenant, or undefined if this node is not its owner. */
   owned(tenant: string): Tenant | undefined;
 }
 
 export class NodeAllowances {
   readonly #parts: AllowanceParts;
-  /** By #keyOf. */
+  /** The allowances that this node holds, by #keyOf. */
   readonly #held = new Map<string, HeldAllowance>();
   #isStopped = false;
 
@@ -35,7 +35,7 @@ export class NodeAllowances {
     return `${tenant} ${serial} ${this.#parts.member.nodes.routeOf(tenant).epoch}`;
   }
 
-  /** null while this node is cut off from etcd: the owner then takes its allowances back without asking. */
+  /** The client's allowance, or null while this node is cut off from etcd: the owner then takes its allowances back without asking. */
   of({ tenant, grant }: ChunkClient): HeldAllowance | null {
     const { lease, nodes, peers } = this.#parts.member;
     if (this.#isStopped || lease.remainingMs <= 0) return null;
@@ -60,13 +60,13 @@ export class NodeAllowances {
     return held;
   }
 
-  /** As the holder. @throws NodeError "not_found" */
+  /** Returns an allowance that this node holds to the tenant's owner. @throws NodeError "not_found" */
   async giveBack({ tenant, serial }: RequestOf<"allowanceRecall">): Promise<void> {
     if ((await this.#held.get(this.#keyOf(tenant, serial))?.giveBack()) === false)
       throw new NodeError("not_found", `this node cannot report its uploads to the owner of tenant ${tenant}`);
   }
 
-  /** As the owner. @throws NodeError */
+  /** Renews a node's allowance for a tenant that this node owns. @throws NodeError */
   async renew(request: AllowanceRenewal): Promise<ResponseOf<"allowanceRenew">> {
     const { member, owned } = this.#parts;
     const tenant = owned(request.tenant);

@@ -56,9 +56,9 @@ interface OpenUpload extends Upload {
   readonly tenant: string;
   /** Read before the store is checked, so that the receipt does not cover a later deletion. */
   readonly revision: number;
-  /** null: no quota applies. */
+  /** The allowance that covers the upload, or null if no quota applies. */
   readonly allowance: HeldAllowance | null;
-  /** null: the store needs no turns. */
+  /** The upload's turn on the disk, or null if the store needs no turns. */
   readonly running: RunningTurn | null;
 }
 
@@ -234,7 +234,7 @@ export class NodeAuthority {
     return await Promise.all(uploads.map(admitOne));
   }
 
-  /** Without deleted namespaces, which have no limits any more. */
+  /** The grant's writable namespaces, without deleted namespaces, which have no limits any more. */
   #writableEntries({ scope }: GrantFacts): Promise<GrantedNamespace[]> {
     const writable = scope.namespaces.filter(({ isWritable }) => isWritable);
     return this.#parts.member.tenants.existing(scope.tenant, writable);

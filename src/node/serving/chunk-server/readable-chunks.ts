@@ -2,11 +2,11 @@
 
 /** A permission is used for at most this long after its question. */
 const READABLE_MS = 60_000;
-/** In each of the two generations: about 8 MiB. */
+/** The entry limit in each of the two generations: about 8 MiB. */
 const GENERATION_MAX = 65_536;
 
 export class ReadableChunks {
-  /** By key, the performance.now() of the question. */
+  /** The performance.now() of each key's question. */
   #recent = new Map<string, number>();
   #older = new Map<string, number>();
 

@@ -51,7 +51,7 @@ export interface Started {
 
 export type FromRdmaWorker =
   | Started
-  /** To the message with this id. An admitted peer's has `name`, the node's end, which the peer must accept. */
+  /** The response to the message with this id. An admitted peer's has `name`, the node's end, which the peer must accept. */
   | { readonly kind: "response"; readonly id: number; readonly name?: Uint8Array; readonly error: string | null }
   | { readonly kind: "done"; readonly job: number; readonly error: string | null }
   /** The Worker has closed its endpoints, on request or after an exception. */

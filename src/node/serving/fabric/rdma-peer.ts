@@ -11,7 +11,7 @@ import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import { type RdmaThread, StalledTransfer } from "./rdma-thread.ts";
 import { BUFFER_MAX_BYTES, SLACK_BYTES, type TransferBuffer } from "./transfer-buffers.ts";
 
-/** Fits the L2 cache of any server CPU. */
+/** A part of this size fits the L2 cache of any server CPU. */
 const VERIFIED_PART_BYTES = 128 * KIB;
 
 export class RdmaPeer {

@@ -23,7 +23,7 @@ const START_WAIT_MS = 10_000;
 /** Exponential backoff after the thread has died, or has opened nothing: a port may come up later than the node. */
 const RETRY = { firstMs: 1_000, maxMs: 60_000 };
 
-/** For tests. */
+/** Overrides for tests. */
 export interface RdmaServiceOptions {
   readonly startWaitMs?: number;
   readonly spawn?: () => Worker;
@@ -66,7 +66,7 @@ export class RdmaService {
     return service;
   }
 
-  /** Best first. They change when a fabric opens late, or its thread is restarted. */
+  /** The offered fabrics, best first. They change when a fabric opens late, or its thread is restarted. */
   get offers(): readonly FabricOffer[] {
     return this.#offers;
   }

@@ -11,7 +11,7 @@ const STOP_MS = 2_000;
 
 export interface ThreadEvents {
   started(result: Started): void;
-  /** More buffers could not be registered. */
+  /** Called when more buffers could not be registered. */
   limited(reason: string): void;
   /** The Worker has died. */
   lost(reason: string): void;

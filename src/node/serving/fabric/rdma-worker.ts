@@ -19,9 +19,9 @@ const IDLE_POLL_MS = 1_000;
 
 class OpenEndpoint implements Pumped {
   readonly endpoint: InitiatorEndpoint;
-  /** By address. */
+  /** The registered memory segments, by address. */
   readonly segments = new Map<number, MemoryRegion>();
-  /** By the number of their operation. */
+  /** The running transfers, by the number of their operation. */
   readonly running = new Map<number, Transfer>();
   readonly free = Array.from({ length: OPERATIONS }, (_, i) => i);
 
@@ -48,7 +48,7 @@ interface Peer {
   readonly address: bigint;
 }
 
-/** By provider, then by domain: a machine may have several adapters that are equally good. */
+/** The endpoints by provider, then by domain: a machine may have several adapters that are equally good. */
 const endpoints = new Map<string, Map<string, OpenEndpoint>>();
 const peers = new Map<number, Peer>();
 /** Transfers that wait for a free operation. */
@@ -128,7 +128,7 @@ function admit({ id, provider, domain, name }: Extract<ToRdmaWorker, { kind: "pe
   }
 }
 
-/** With all endpoints or none. Returns null on success, else the reason. */
+/** Registers memory with all endpoints or none. Returns null on success, else the reason. */
 function register(memory: BufferMemory): string | null {
   try {
     for (const endpoint of allEndpoints()) endpoint.register(memory);

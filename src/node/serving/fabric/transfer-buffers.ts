@@ -12,18 +12,21 @@ import type { BufferMemory } from "./messages.ts";
 /** A store's trailer, and a page at either end for reads with O_DIRECT. */
 export const SLACK_BYTES = 16 * KIB;
 export const BUFFER_MAX_BYTES = CHUNK_MAX_BYTES + SLACK_BYTES;
-/** 32 MiB. */
+/** A segment has 32 MiB. */
 const SEGMENT_BYTES = 8 * BUFFER_MAX_BYTES;
-/** 288 MiB. */
+/** All segments together have 288 MiB. */
 const SEGMENTS_MAX = 9;
-/** 64 whole chunks. The last segment is left to other tenants, because the buffers of a frozen client are not freed for seconds. */
+/**
+ * One tenant may hold 64 whole chunks. The last segment is left to other tenants, because the buffers of a frozen client are not freed for
+ * seconds.
+ */
 const TENANT_MAX_BYTES = (SEGMENTS_MAX - 1) * SEGMENT_BYTES;
 /** A further segment is released after this long without use. One that could not be pinned is tried again as late. */
 const IDLE_MS = 10_000;
 
 /** Registers memory with the endpoints. */
 export interface Registrar {
-  /** Resolves to whether all endpoints have it. */
+  /** Resolves to whether all endpoints have registered the memory. */
   register(memory: BufferMemory): Promise<boolean>;
   /** Resolves when the memory can be unmapped. */
   deregister(memory: BufferMemory): Promise<void>;
@@ -31,10 +34,10 @@ export interface Registrar {
 
 export interface TransferBuffer {
   readonly segment: BufferMemory;
-  /** In its segment. */
+  /** The buffer's offset in its segment. */
   readonly offset: number;
   readonly bytes: Uint8Array;
-  /** The fabric still uses it, although its request has failed. */
+  /** The fabric still uses the buffer, although its request has failed. */
   stall(): void;
   release(): void;
 }
@@ -44,7 +47,7 @@ class Segment {
   readonly place: BufferMemory = { address: this.memory.address, bytes: SEGMENT_BYTES };
   readonly free = new FreeRanges(SEGMENT_BYTES);
   buffers = 0;
-  /** Since the last look for idle segments. */
+  /** Whether the segment was used since the last look for idle segments. */
   wasUsed = true;
 
   constructor() {

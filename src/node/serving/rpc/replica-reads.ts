@@ -27,7 +27,7 @@ const NO_BODY = new Uint8Array(0);
 export class ReplicaReads {
   readonly #engine: Pick<MetadataEngine, "open">;
   readonly #tenants: Pick<Tenants, "follows">;
-  /** By tenant. */
+  /** The read handlers, by tenant. */
   readonly #handlers = new Map<string, Handlers>();
 
   constructor(engine: Pick<MetadataEngine, "open">, tenants: Pick<Tenants, "follows">) {

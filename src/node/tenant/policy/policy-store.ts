@@ -31,12 +31,12 @@ export class PolicyStore {
     return document === null ? STRICTEST_POLICY : policyOfSession(document, tenant, namespaces, workload);
   }
 
-  /** Of the policy that `effective` has just returned: the keys that no level sets. */
+  /** The keys that no level sets, in the policy that `effective` has just returned. */
   unset(tenant: string, namespaces: readonly string[], workload: string | null): CeilingKey[] {
     return this.#file.value === null ? [] : unsetKeys(this.#file.value, tenant, namespaces, workload);
   }
 
-  /** For kiseki status; null: the file is in force. */
+  /** The problem that kiseki status shows, or null if the file is in force. */
   get problem(): string | null {
     this.#refresh();
     return this.#describeFailure();

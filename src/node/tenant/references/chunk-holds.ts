@@ -36,13 +36,13 @@ interface Hold {
 }
 
 interface SessionHolds {
-  /** By chunk name, the oldest first. */
+  /** The session's holds by chunk name, the oldest first. */
   readonly holds: Map<string, Hold>;
   /** performance.now() of when a lost session's holds end. */
   endMs: number;
-  /** Of all its holds. */
+  /** The bytes charged for all the session's holds. */
   chargedBytes: number;
-  /** Of its last upload; null: the tenant's own credentials. */
+  /** The grant of the session's last upload, or null for the tenant's own credentials. */
   grant: GrantValidity | null;
 }
 
@@ -54,20 +54,23 @@ export class ChunkHolds {
    * Sessions of the previous run, whose holds were lost: the period in which they may have uploaded (ms since the epoch), and the expiry.
    */
   readonly #expected = new Map<string, { readonly fromMs: number; readonly toMs: number; endMs: number }>();
-  /** The union of those times, by start; null: to be computed. */
+  /** The union of the periods in #expected, by start, or null if it has to be computed. */
   #expectedTimes: { fromMs: number; toMs: number }[] | null = null;
   #loose = new Set<string>();
   #hasKeptExpected = false;
-  /** Released chunks that are kept for such sessions. */
+  /** Released chunks that are kept for the sessions in #expected. */
   #postponed = new Set<string>();
-  /** Those that garbage collection took last, and may still be deleting. */
+  /** The chunks that garbage collection took last, and may still be deleting. */
   #taken: ReadonlySet<string> = new Set();
   /** Chunks with unknown ids that lost their references since the last sweep. A sweep expects that many. */
   releasedUnnamed = 0;
   /** Chunks were released whose ids are unknown, so a sweep is needed. */
   hasForgotten = false;
 
-  /** `isReported`: by a chunk server. Such a hold stands in for the session's own, and never adds to it. */
+  /**
+   * Holds a chunk for a session. `isReported` says that a chunk server has reported it. Such a hold stands in for the session's own, and
+   * never adds to it.
+   */
   hold(session: Uint8Array, id: Uint8Array, isReported = false): void {
     const key = session.toHex();
     let own = this.#sessions.get(key);
@@ -196,7 +199,7 @@ export class ChunkHolds {
     else this.forget(1);
   }
 
-  /** Up to `count` chunks may have lost their last reference. Only a sweep finds them. */
+  /** Records that up to `count` chunks may have lost their last reference. Only a sweep finds them. */
   forget(count: number): void {
     this.releasedUnnamed += count;
     this.hasForgotten = true;

@@ -33,11 +33,11 @@ export interface UploadBound {
 
 /** The chunks of a delta in flight. */
 export interface PinnedChunks {
-  /** Those that the puts add to their records. */
+  /** The chunks that the puts add to their records. */
   readonly added: readonly Uint8Array[];
-  /** Of those that are new to the shard. */
+  /** The sizes of the chunks that are new to the shard. */
   readonly sizes: readonly ChunkSize[];
-  /** By chunkName: those that the puts remove from their records. */
+  /** The names (chunkName) of the chunks that the puts remove from their records. */
   readonly dropped: ReadonlySet<string>;
   readonly unpin: () => void;
 }
@@ -128,7 +128,7 @@ export class ChunkReferences {
         if (shard !== except) await lookUpIn(shard, located);
       } catch (error) {
         if ((await this.#allShards()).includes(shard)) throw error;
-        // Its namespace was deleted, or has moved to a shard that this loop does not know.
+        // The shard's namespace was deleted, or has moved to a shard that this loop does not know.
         return await this.references(ids, graceMs, except);
       }
     }

@@ -13,7 +13,7 @@ const HASH_MASK = (1n << 37n) - 1n;
 /** A longer block is split. Moving 4 KiB takes less time than the search. */
 const BLOCK_ENTRIES_MAX = 512;
 
-/** Sorted, and never empty. */
+/** A block is sorted, and never empty. */
 type Block = number[];
 
 const findBlock = (blocks: readonly Block[], entry: number): number =>

@@ -6,7 +6,7 @@ import { missingChunk } from "#node/tenant/references/require-chunks.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { recordDuplicate } from "./duplicates.ts";
 
-/** False: the client must upload the chunk here. @throws NodeError */
+/** Accepts a chunk's receipt. Returns false if the client must upload the chunk here. @throws NodeError */
 export async function takeReceipt(connection: ConnectionState, { id, receipt }: ChunkReceipt): Promise<boolean> {
   const stored = connection.services.receipts.check(connection.tenant.name, id, receipt);
   if (stored === null) return false;
