@@ -16,7 +16,7 @@
  */
 
 import { closeSync, constants, existsSync, fstatSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
 import { outerUid } from "#common/process/system/user-namespace.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
@@ -446,8 +446,9 @@ export class Pool {
   }
 }
 
-function guardDirectory(path: string): DirectoryHandle {
-  const handle = DirectoryHandle.open(path);
+/** Locks the tenant's directory, because a lock on the pool's own announces an adoption (adoption-lock.ts). */
+function guardDirectory(poolPath: string): DirectoryHandle {
+  const handle = DirectoryHandle.open(dirname(poolPath));
   handle.protectFromCleaners();
   return handle;
 }
