@@ -14,9 +14,9 @@ import { NotifierThread, type Outcome } from "./notifier-thread.ts";
 
 /** How often the thread is checked while both requests and invalidations wait. */
 const CHECK_MS = 1;
-/** Each takes a few MiB until its request has its reply. Beyond this, invalidations wait. */
+/** Limit on blocked threads. Each takes a few MiB until its request has its reply. Beyond this, invalidations wait. */
 const BLOCKED_THREADS_MAX = 64;
-/** Kept for the next time, because a thread takes some 20 ms to start. One write can block two. */
+/** The idle threads that are kept for the next time, because a thread takes some 20 ms to start. One write can block two. */
 const SPARE_THREADS_MAX = 2;
 
 export class InodeNotifier {
@@ -26,7 +26,7 @@ export class InodeNotifier {
   readonly #locked = new LockedPages(pageBytes());
   readonly #blocked = new Set<NotifierThread>();
   readonly #spare: NotifierThread[] = [];
-  /** By inode: ends the wait of unlessBlocked(). */
+  /** For each inode, the function that ends the wait of unlessBlocked(). */
   readonly #onBlocked = new Map<number, () => void>();
   #thread: NotifierThread;
   #timer: Timer | null = null;
@@ -48,7 +48,7 @@ export class InodeNotifier {
     for (let isSent = false; !isSent; ) isSent = await this.#send(ino, generation, null);
   }
 
-  /** Invalidates the attributes too. */
+  /** Invalidates a span of pages, and the attributes too. */
   async pages(span: PageSpan, generation: number): Promise<void> {
     const parts = this.#locked.around(span);
     if (parts.length === 0) return await this.attributes(span.ino, generation);
@@ -62,7 +62,7 @@ export class InodeNotifier {
 
   async #sendSize(ino: number, generation: number, size: bigint): Promise<boolean> {
     const put = (view: DataView, at: number): number => putSize(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, size);
-    // It has had its effect by the time that it blocks.
+    // The notification has had its effect by the time that it blocks.
     return (await this.#enqueue(`size ${ino} ${generation} ${size}`, put, { ino, start: size - 1n, end: size })) !== "unsent";
   }
 

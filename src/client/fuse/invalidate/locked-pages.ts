@@ -22,7 +22,7 @@ export interface PageSpan {
 }
 
 interface Waiter extends PageSpan {
-  /** False: it may be. */
+  /** Whether the pages are known to be locked. False: they may be. */
   isLocked: boolean;
   wasSkipped: boolean;
 }

@@ -72,7 +72,7 @@ export function putSize(view: DataView, at: number, ino: number, generation: num
   const body = at + fuse_out_header.SIZE;
   putNodeId(view, body + fuse_notify_store_out.nodeid, ino, generation);
   putU64(view, body + fuse_notify_store_out.offset, size - 1n);
-  // With the padding.
+  // The 64-bit store also zeroes the padding.
   putU64(view, body + fuse_notify_store_out.size, 1);
   return length;
 }

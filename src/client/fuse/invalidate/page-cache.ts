@@ -22,7 +22,7 @@ export interface DataPart {
 
 /** The bytes that a write past the page cache replaces. */
 export interface Replacement {
-  /** 0 for an append. */
+  /** The number of replaced bytes, which is 0 for an append. */
   readonly bytes: number;
   /** `hasEffect` is set once the bytes are buffered. The write may then still wait for the node. */
   readonly caller: { readonly hasEffect: boolean };
@@ -31,7 +31,7 @@ export interface Replacement {
 interface FileRange {
   readonly start: Offset;
   readonly end: Offset;
-  /** null: the write has succeeded. */
+  /** The caller of the write, or null once the write has succeeded. */
   caller: Replacement["caller"] | null;
 }
 
@@ -40,14 +40,14 @@ export type DropPages = (ino: number, from: Offset) => Promise<void>;
 
 export class PageCache {
   readonly dropPages: DropPages;
-  /** By inode: the kernel has no page from this offset on, so appends to an unread file need no invalidation. Absent: unknown. */
+  /** For each inode, the offset from which the kernel has no page, so appends to an unread file need no invalidation. Absent: unknown. */
   readonly #emptyFrom = new Map<number, Offset>();
-  /** By inode: the offsets of writes in flight that bypass the page cache. */
+  /** The offsets of writes in flight that bypass the page cache, by inode. */
   readonly #writing = new Map<number, Offset[]>();
   readonly #invalidating = new Map<number, Promise<void>>();
-  /** By inode: a handle whose open makes the kernel drop all pages. They are gone once a write comes through it. */
+  /** For each inode, a handle whose open makes the kernel drop all pages. They are gone once a write comes through it. */
   readonly #emptiedBy = new Map<number, HandleId>();
-  /** By inode: the ranges of rule 4. */
+  /** The ranges that other writes have replaced (rule 4), by inode. */
   readonly #replaced = new Map<number, Set<FileRange>>();
 
   constructor(dropPages: DropPages) {
@@ -136,7 +136,7 @@ export class PageCache {
     if (ranges === undefined) return null;
     let parts: DataPart[] = [{ start: 0, end: length }];
     for (const range of ranges) {
-      // That write may still fail.
+      // The replacing write may still fail.
       if (range.caller?.hasEffect === false) continue;
       const [from, to] = [distance(offset, range.start, length), distance(offset, range.end, length)];
       parts = parts

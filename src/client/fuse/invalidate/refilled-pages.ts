@@ -15,9 +15,9 @@ interface Span {
 }
 
 export class RefilledPages {
-  /** By inode: the span of the reads since pages may have been dropped; null: there was none. */
+  /** The span of each inode's reads since pages may have been dropped; null: there was none. */
   readonly #recent = new Map<number, Span | null>();
-  /** The same for files with a waiting write. */
+  /** The span of the reads of each file with a waiting write; null: there was none. */
   readonly #writing = new Map<number, Span | null>();
 
   mayDrop(ino: number): void {

@@ -28,7 +28,7 @@ export class ListerProcess implements Disposable {
     this.#isUsable = this.#minor !== undefined && process.geteuid?.() === 0;
   }
 
-  /** False after a failure, as in a container that may not open files by handle. */
+  /** Whether the lister can be used. False after a failure, as in a container that may not open files by handle. */
   get isUsable(): boolean {
     return this.#isUsable;
   }

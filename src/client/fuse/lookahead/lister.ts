@@ -45,7 +45,7 @@ export function runLister(mountpoint: string, minor: number): void {
     if (fstatSync(root).dev !== device) throw new Error(`${mountpoint}: the mount was moved or covered`);
     const directory = openByHandle(root, handle.bytes);
     if (directory === -constants.errno.EPERM) throw new LibcError("open_by_handle_at", -directory);
-    // It may have been deleted meanwhile.
+    // The directory may have been deleted meanwhile.
     if (directory < 0) continue;
     // The kernel asks for the attributes of further entries only if one of the earlier ones was used (FUSE_READDIRPLUS_AUTO).
     for (let name = readEntries(directory, entries); name !== null; name = readEntries(directory, entries)) resolveName(directory, name);

@@ -13,15 +13,15 @@ import type { ListerProcess } from "./lister-process.ts";
 /** Lookups are counted over this time. For a slower application they cost too little to matter. */
 const PERIOD_MS = 200;
 /**
- * The same where dentries never expire. A shuffled epoch spreads its lookups over all directories. At the rate that lists one, the
- * application uses its entries within about a minute; after that the kernel may have needed the memory.
+ * Lookups are counted over this time where dentries never expire. A shuffled epoch spreads its lookups over all directories. At the rate
+ * that lists one, the application uses its entries within about a minute; after that the kernel may have needed the memory.
  */
 const IMMUTABLE_PERIOD_MS = 1_000;
 /** Dentries must stay at least this long to be used. */
 const KEPT_MIN_MS = 1_000;
 /** A directory is considered at every multiple of this many lookups. */
 const LOOKUPS_STEP = 8;
-/** It is listed once this fraction of its entries was looked up. */
+/** A directory is listed once this fraction of its entries was looked up. */
 const LOOKED_UP_PART = 1 / 64;
 /** A smaller directory is used up before the lister has reached it. */
 const ENTRIES_MIN = 128;
@@ -37,7 +37,7 @@ export interface LookaheadParts {
 
 export class Lookahead {
   readonly #parts: LookaheadParts;
-  /** By directory, in this period. */
+  /** The lookups of this period, by directory. */
   readonly #counts = new Map<number, number>();
   #untilMs = 0;
 

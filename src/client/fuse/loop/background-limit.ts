@@ -29,7 +29,7 @@ export class BackgroundLimit {
   slots = MAX_BACKGROUND;
   readonly #usualSlots: number;
   readonly #log: Logger;
-  /** `connection` is its directory in fusectl. null: the limit is not lowered. */
+  /** `connection` is the mount's directory in fusectl. null: the limit is not lowered. */
   #mount: { readonly mountpoint: string; readonly connection: string } | null = null;
   #timer: Timer | null = null;
 

@@ -23,8 +23,8 @@ export function routeOf({ name, call, reply, moved = () => 0 }: Operation, watch
 
 export interface FuseCall extends WaitingCall, RequestId {
   readonly operation: Route;
-  /** null until the call has to wait. */
+  /** The parts of the request that `kiseki status` shows, or null until the call has to wait. */
   origin: CallOrigin | null;
-  /** null until the operation asks for it. */
+  /** The request's caller, or null until the operation asks for it. */
   caller: RequestCaller | null;
 }

@@ -6,7 +6,7 @@ import type { WaitingCall } from "./waiting-calls.ts";
 
 /** A completed request. */
 export interface WatchedRequest {
-  /** As fuse_lowlevel_ops names it. */
+  /** The operation, as fuse_lowlevel_ops names it. */
   readonly operation: string;
   readonly ino: number;
   /** The calling thread. 0: the kernel itself. */
@@ -19,7 +19,7 @@ export interface WatchedRequest {
 
 /** A request that has no reply yet. */
 export interface PendingCall extends WaitingCall {
-  /** null: unknown. */
+  /** The parts of the request that `kiseki status` shows, or null if they are unknown. */
   readonly origin: CallOrigin | null;
 }
 

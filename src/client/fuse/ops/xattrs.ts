@@ -21,8 +21,8 @@ export function checkXattrName(name: Name, hasAcls: boolean): Name {
 }
 
 /**
- * The same for reading. Without the option acl, no file has an ACL (ENODATA). A stacked FUSE filesystem passes the error on to the kernel's
- * permission check, which would fail on EOPNOTSUPP.
+ * Checks the name of an attribute that is read, like checkXattrName. Without the option acl, no file has an ACL (ENODATA). A stacked FUSE
+ * filesystem passes the error on to the kernel's permission check, which would fail on EOPNOTSUPP.
  */
 export function checkNameToRead(name: Name, hasAcls: boolean): Name {
   if (!hasAcls && isAclName(name)) throw new FsError("ENODATA");
@@ -52,7 +52,7 @@ export function setxattrValue(request: RequestReader): Uint8Array {
   return request.data(request.endOfString(setxattrNameAt(request)) + 1, request.u32(BODY + fuse_setxattr_in.size));
 }
 
-/** `size`: the caller's buffer size, or 0 for a size query. Throws FsError ERANGE if the value is larger. */
+/** The reply with a value. `size`: the caller's buffer size, or 0 for a size query. Throws FsError ERANGE if the value is larger. */
 export function valueReply(value: Uint8Array, size: number): XattrReply {
   if (size === 0) return value.length;
   if (value.length > size) throw new FsError("ERANGE");

@@ -73,14 +73,14 @@ export class IoModes {
   readonly #nowMs: () => number;
   readonly #notes: IoModeNotes | null;
   #pendingInvalidation: Promise<void> | null = null;
-  /** By inode: the number of ordinary handles of the current node id. */
+  /** The number of ordinary handles of each inode's current node id. */
   readonly #ordinary = new Map<number, number>();
   /** Node ids that are open by passthrough, current ones and older ones. */
   readonly #readings = new Map<string, Reading>();
   readonly #readingOf = new Map<HandleId, Reading>();
   /** Ordinary handles of older node ids. */
   readonly #strays = new Set<HandleId>();
-  /** By thread: its refused open, which the kernel should retry with the new node id. */
+  /** Each thread's refused open, which the kernel should retry with the new node id. */
   readonly #refused = new Map<number, { ino: number; atMs: number }>();
 
   /** `onOutdated` invalidates the kernel's caches of this generation of a file, and resolves when that is done. */
@@ -256,7 +256,7 @@ export class IoModes {
     return { ordinary: [...this.#ordinary], strays: [...this.#strays], readings };
   }
 
-  /** `fileAt`: this process's object for an image. */
+  /** Restores the previous process's state. `fileAt` returns this process's object for an image. */
   adopt({ ordinary, strays, readings }: HandedModes, fileAt: (path: string, bytes: number) => BackingFile): void {
     for (const [ino, count] of ordinary) this.#ordinary.set(ino, count);
     for (const handle of strays) this.#strays.add(handle);

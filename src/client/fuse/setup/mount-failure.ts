@@ -35,7 +35,7 @@ function readAll(socket: number): string {
   }
 }
 
-/** `complaints`: the messages of libfuse and fusermount3. */
+/** The error for a failed mount. `complaints`: the messages of libfuse and fusermount3. */
 export function mountFailure(mountpoint: string, complaints: readonly string[]): MountError {
   const detail = complaints.join("; ");
   const refusal = (remedy: string): MountError =>

@@ -24,7 +24,7 @@ export class Mounted implements AsyncDisposable {
     this.#stderr = new Response(child.stderr).text();
   }
 
-  /** `wrapper`: a command before the server's. Throws the server's own failure line as an Error. */
+  /** Starts a mount. `wrapper`: a command before the server's. Throws the server's own failure line as an Error. */
   static async start(
     options: Record<string, unknown> = {},
     path = mkdtempSync(join(tmpdir(), "kiseki-mount-")),

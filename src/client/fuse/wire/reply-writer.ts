@@ -16,7 +16,7 @@ const MAX_PIECES = 1000;
 /** Identifies the request that a reply belongs to. */
 export interface RequestId {
   readonly unique: number;
-  /** The kernel has resent it, and expects the resend bit in the reply. */
+  /** Whether the kernel has resent the request, and expects the resend bit in the reply. */
   readonly isRepeated: boolean;
 }
 
@@ -24,7 +24,7 @@ export interface RequestId {
 export class ReplyWriter {
   /** The FUSE device. */
   readonly fd: number;
-  /** Set when a reply is sent, so that a later error (a release that throws) does not cause a second one. */
+  /** Whether a reply was sent. A later error (a release that throws) must not cause a second one. */
   hasReplied = false;
   /** Keeps the pieces alive during writev(2): the vectors hold only their addresses, and a caller may have no further use for them. */
   sending: readonly Uint8Array[] | null = null;
