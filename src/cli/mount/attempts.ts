@@ -14,7 +14,7 @@ const RETRY = { firstMs: 1_000, maxMs: 10_000 };
 
 export class MountAttempts {
   readonly config: Started;
-  /** The passphrase is kept between attempts, so that a user types the passphrase once. null: they are not unlocked yet. */
+  /** The credentials, or null until they are unlocked. They are kept between attempts, so that a user types the passphrase once. */
   credentials: Credentials | null;
 
   constructor(config: Started, credentials: Credentials | null = null) {

@@ -10,7 +10,7 @@ import { fabricOptionsOf } from "../shared/options/fabric-flags.ts";
 import { fabricInterfaceOf } from "../shared/options/fabric-interface.ts";
 import type { ServeOptions } from "./options.ts";
 
-/** Each at the address that clients can reach. `host` and `tlsPort`: those of --listen. @throws CommandError */
+/** The fabrics to open, each at the address that clients can reach. `host` and `tlsPort`: those of --listen. @throws CommandError */
 export async function fabricsOf(options: ServeOptions, host: string, tlsPort: number): Promise<ProviderStart[]> {
   const { transports } = options;
   const choice = parseTransports(transports.toLowerCase());

@@ -8,7 +8,7 @@ import type { KubernetesObject } from "./objects.ts";
 
 /** The server ends a watch after this time, which is below the 5 minutes after which fetch() gives up a silent connection. */
 const WATCH_SECONDS = 120;
-/** A watch that outlasts that by so much has lost its connection silently. */
+/** A watch that outlasts WATCH_SECONDS by this much has lost its connection silently. */
 const WATCH_LATE_MS = 15_000;
 const RETRY: Backoff = { firstMs: 100, maxMs: 15_000 };
 const GONE = 410;

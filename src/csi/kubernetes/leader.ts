@@ -59,7 +59,7 @@ export class Election {
     clearTimeout(deadline);
     if (!this.isLeader) return;
     this.#endTerm();
-    // Otherwise it expires.
+    // If the release fails, the Lease expires.
     await this.#release().catch(() => undefined);
   }
 

@@ -6,7 +6,7 @@ import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { openShardDatabase } from "#node/metadata/tables/database.ts";
 import type { NodeDatabase } from "./node-database.ts";
 
-/** Format 1 had the same schema version, without these. */
+/** Format 1 had the same schema version, without these additions. */
 const ADDITIONS = `
 CREATE TABLE drops(prefix BLOB PRIMARY KEY, timeMs INTEGER NOT NULL, done INTEGER NOT NULL) WITHOUT ROWID;
 CREATE INDEX loose_chunks ON chunk_refs(since) WHERE refs = 0;

@@ -8,7 +8,7 @@ import { MIB } from "#common/protocol/limits.ts";
 /** The overdraft is this much, plus LIMIT_PART of the limit: the attributes of some 100,000 files under a snapshot. */
 const BASE_BYTES = 16 * MIB;
 const LIMIT_PART = 1 / 32;
-/** The other half is kept for deltas that free space or store accepted writes. */
+/** Ordinary deltas may use half of the overdraft. The rest is kept for deltas that free space or store accepted writes. */
 const ORDINARY_PART = 1 / 2;
 
 export class Overdraft {

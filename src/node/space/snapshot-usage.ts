@@ -27,7 +27,7 @@ type Usage = ResponseOf<"snapshotUsage">;
 export class SnapshotUsage {
   readonly #namespaces: Pick<NamespaceSet, "shards" | "chunkIndex">;
   readonly #recount: Pick<ChunkRecount, "sized">;
-  /** Running, or finished and not yet returned. */
+  /** The count that is running, or is finished and not yet returned. It is null if there is none. */
   #count: Promise<Usage> | null = null;
   #validUntilMs = 0;
   /** Each count is valid while its shard has the same `state`. */

@@ -27,7 +27,7 @@ import { programOutside } from "./binary-copy.ts";
 import { requireResponsivePaths } from "./hung-paths.ts";
 import { usedPaths } from "./used-paths.ts";
 
-/** The loader, libc and the shell of credentials_command need these directories. */
+/** The loader, libc and the shell of credentials_command need these paths. */
 const SYSTEM_PATHS = ["/etc", "/lib", "/lib64", "/bin/sh", "/dev/null", "/proc", "/sys"];
 /** A word of a shell command that is an absolute path. */
 const ABSOLUTE_WORD = /(?<=^|[\s"'=<(])\/[^\s"';|&<>()]+/g;

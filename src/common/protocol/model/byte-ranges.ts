@@ -6,7 +6,7 @@ export interface ByteRange {
   readonly end: number;
 }
 
-/** The last position below it stands for all bytes from 8 PiB on. */
+/** The last position below this end stands for all bytes from 8 PiB on. */
 export const RANGE_END = Number.MAX_SAFE_INTEGER;
 export const WHOLE_FILE: ByteRange = { start: 0, end: RANGE_END };
 

@@ -5,7 +5,10 @@ import { NAMESPACE_NAME_PATTERN } from "../limits.ts";
 export const SNAPSHOT_NAME_PATTERN = /^[A-Za-z0-9][A-Za-z0-9._:+-]{0,127}$/;
 /** Snapshots of one namespace. They must fit one response. */
 export const SNAPSHOTS_MAX = 1_024;
-/** Holds on all snapshots of one namespace, which must fit that response too. A hold's tag has the syntax of a snapshot's name. */
+/**
+ * Holds on all snapshots of one namespace, which must fit the response that lists the snapshots. A hold's tag has the syntax of a
+ * snapshot's name.
+ */
 export const HOLDS_MAX = 4_096;
 /** Why a rotation keeps a snapshot that is due for deletion. */
 export const KEEP_REASONS = ["held", "mounted", "granted"] as const;

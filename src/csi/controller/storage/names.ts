@@ -15,7 +15,7 @@ import { SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
 import { VOLUME_ORIGINAL_NAME } from "#common/protocol/model/volumes.ts";
 import type { ClassParameters } from "./parameters.ts";
 
-/** With a draft's suffix, the 64 characters of a namespace's name. "pvc-UID" has 40. */
+/** With a draft's suffix, this length fills the 64 characters of a namespace's name. "pvc-UID" has 40. */
 const VOLUME_NAME_MAX_LENGTH = 44;
 const SNAPSHOT_PREFIX = "csi.";
 /** CSI's limit for any string. All names are ASCII. */

@@ -14,7 +14,7 @@ import type { ObjectPlace } from "./object-place.ts";
 const WHOLE_BYTES = SEALED_CHUNK_MAX_BYTES + TRAILER_BYTES;
 /** Slots of each kind that a tenant gets whatever the others do, unless several need theirs at once. */
 const SHARE = 16;
-/** Twice the 64 idle connections that Bun keeps. More would open and close connections all the time. */
+/** The limit is twice the 64 idle connections that Bun keeps. More would open and close connections all the time. */
 const LENT_TRANSFERS_MAX = 128;
 /** The 64 chunks of a written stream, and some reads concurrently with it. */
 const LENT_WHOLE_CHUNKS_MAX = 72;

@@ -29,7 +29,7 @@ interface Transfer {
   /** The transfer's start by the real clock, and by the link's. */
   readonly begunMs: number;
   readonly begunLinkMs: number;
-  /** The shortest duration that a later transfer has predicted for it. */
+  /** The shortest duration that a later transfer has predicted for this one. */
   predictedMs: number;
 }
 

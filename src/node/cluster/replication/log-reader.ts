@@ -77,7 +77,7 @@ export class LogReader {
     const { revision, values } = await this.#list(tenant, before);
     if (followed.ended) return;
     for (const value of values) this.#handOn(value);
-    // Unless again() has rewound it.
+    // The revision advances, unless again() has rewound it.
     if (followed.revision === before) followed.revision = revision;
   }
 
@@ -110,7 +110,7 @@ export class LogReader {
       if (followed.ended || response.events.length === 0) return;
       for (const event of response.events) this.#handOn(event);
       if (response.fragment) return;
-      // Unless again() has rewound it.
+      // The revision advances, unless again() has rewound it.
       if (followed.revision === last) {
         last = response.events.at(-1)?.modRevision ?? last;
         followed.revision = last;

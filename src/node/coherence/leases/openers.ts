@@ -49,7 +49,7 @@ export class Openers<Holder> {
     return false;
   }
 
-  /** A session has said that it is open, so it is a regular file. */
+  /** Whether a session has said that the inode is open, in which case it is a regular file. */
   isHeld(ino: number, except: Holder | null): boolean {
     for (const [holder, { held }] of this.#entries) if (holder !== except && held.has(ino)) return true;
     return false;

@@ -34,7 +34,7 @@ export interface PurgeRow {
   until: number;
   died: number;
   row: number;
-  /** References of that row that are already decremented. */
+  /** References of the current row that are already decremented. */
   done: number;
 }
 

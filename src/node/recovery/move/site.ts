@@ -12,7 +12,7 @@ export interface References {
   readonly pages: AsyncIterable<ReferencePage> | Iterable<ReferencePage>;
 }
 
-/** One that was opened for the switch has no running node. */
+/** A site that was opened for the switch has no running node. */
 export interface Site extends AsyncDisposable {
   readonly cluster: string;
   readonly source: StoreAddress;

@@ -13,7 +13,7 @@ export function relayedLedger(node: Calls<NodeCalls, ServerCalls>): CacheLedger 
     used.clear();
   };
   return {
-    // The file tells.
+    // Only an attempt to read the file tells whether the object is cached.
     mayHave: () => true,
     reserve: (key, bytes) => {
       // The node may evict for it.
@@ -26,7 +26,7 @@ export function relayedLedger(node: Calls<NodeCalls, ServerCalls>): CacheLedger 
       for (const key of keys) used.add(key);
     },
     drop: (key) => node.tell("cacheDrop", key),
-    // The node does that when this process ends.
+    // The node closes the ledger when this process ends.
     close: () => undefined,
   };
 }
