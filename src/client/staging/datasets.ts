@@ -125,7 +125,7 @@ export class ManifestFiles {
     return null;
   }
 
-  /** This and the following resolve to the bytes freed. */
+  /** Destroys all manifests of a dataset. Like the other destroy methods, it resolves to the bytes freed. */
   destroy(id: string): Promise<number> {
     return this.#destroy(id, [COMPLETE, NEXT, OLD]);
   }

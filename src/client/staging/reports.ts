@@ -1,12 +1,12 @@
 /** What staging tells its caller. The control socket passes all of it on, so the fields are a released interface. */
 
 export interface StagedDataset {
-  /** Absolute, in the tree that a mount shows. */
+  /** The dataset's absolute path, in the tree that a mount shows. */
   readonly path: string;
   readonly state: "staging" | "complete" | "incomplete";
   readonly files: number;
   readonly bytes: number;
-  /** ISO 8601; null until complete. */
+  /** The time of staging, in ISO 8601; null until staging is complete. */
   readonly stagedAt: string | null;
 }
 
@@ -14,7 +14,7 @@ export interface StagedDataset {
 export interface UnstagedLink {
   readonly path: string;
   readonly target: string;
-  /** "ancestor": the target is a directory that contains the dataset. */
+  /** Why the target is not staged. "ancestor": the target is a directory that contains the dataset. */
   readonly reason: "outside" | "dangling" | "loop" | "ancestor";
 }
 

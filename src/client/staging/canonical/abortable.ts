@@ -2,7 +2,7 @@
 
 /** Settles like `work`, or rejects with the signal's reason on abort. `work` then continues, and its result is ignored. */
 export async function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  // First, because an unhandled rejection ends the process.
+  // This comes first, because an unhandled rejection ends the process.
   work.catch(() => undefined);
   signal.throwIfAborted();
   const { promise, reject } = Promise.withResolvers<never>();

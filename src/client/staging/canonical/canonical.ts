@@ -76,7 +76,7 @@ export class Canonical {
     return (this.#signal === null ? await asked : await abortable(asked, this.#signal)).response;
   }
 
-  /** null: no such inode. */
+  /** Fetches an inode. Returns null if there is none. */
   async inode(ino: number): Promise<InodeBundle | null> {
     const { inode } = await this.#ask("inode", { ns: this.namespace, ino, want: { lease: false, region0MaxBytes: 0 } });
     return inode.attr === null ? null : inode;
@@ -86,7 +86,7 @@ export class Canonical {
     return this.#ask("statfs", { ns: this.namespace });
   }
 
-  /** null: no such name. */
+  /** Looks a name up at the node. Returns null if there is no such name. */
   async lookup(dir: FileRef, name: string): Promise<FoundEntry | null> {
     const key = dentryKey(dir.number, nameHash(this.#keys, dir.number, name));
     const want = { lease: false, region0MaxBytes: 0 };

@@ -94,7 +94,7 @@ export class DataFile implements Disposable {
     return await transfer(call, this.#plain(), views, position);
   }
 
-  /** Only the last view may have a length that is not padded. */
+  /** Writes the views at a position. Only the last view may have a length that is not padded. */
   async write(views: readonly Uint8Array[], position: number): Promise<void> {
     for (let left = views, at = position; left.length > 0; ) {
       const aligned = left.filter(({ length }) => length === padded(length));

@@ -9,7 +9,7 @@ export function stampOf({ ino, size, ctimeNs }: BigIntStats): string {
   return `${ino} ${size} ${ctimeNs}`;
 }
 
-/** null: the file is missing, or its disk fails. */
+/** The stamp of the image at a path, or null if the file is missing, or its disk fails. */
 export function stampAt(path: string): string | null {
   try {
     return stampOf(lstatSync(path, { bigint: true }));

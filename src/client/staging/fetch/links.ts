@@ -41,7 +41,7 @@ export class LinkResolver {
   /** Caches only directories and links, which many targets share. */
   readonly #entries = new Map<string, Promise<FoundEntry | null>>();
 
-  /** `mounted`: null if the namespace is not. */
+  /** `mounted`: where this machine shows the namespace, or null if it is not mounted. */
   constructor(canonical: Canonical, mounted: MountedTree | null) {
     this.#canonical = canonical;
     this.#mounted = mounted;
@@ -119,7 +119,7 @@ export function typeOf({ attributes }: Pick<Reached, "attributes">): number {
   return attributes.mode & FileType.MASK;
 }
 
-/** null: the names do not begin with those of `directory`. */
+/** The rest of `names` below `directory`, or null if `names` do not begin with that directory's. */
 function namesBelow(directory: string, names: readonly string[]): string[] | null {
   const start = namesOfText(directory);
   return start.every((name, i) => names[i] === name) ? names.slice(start.length) : null;

@@ -22,7 +22,7 @@ export class DirectoryCounters {
     });
   }
 
-  /** Only for a directory of the manifest. @throws ManifestError */
+  /** The counters of a directory, which must be in the manifest. @throws ManifestError */
   of(ino: number): Counters {
     const row = this.#rows.find(ino);
     if (row === null && this.#isRowRequired) throw this.#tables.fault(`the counters of directory ${ino} are missing`);

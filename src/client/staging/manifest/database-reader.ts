@@ -7,13 +7,13 @@ import { closeSync, openSync, readv, statSync } from "node:fs";
 import { promisify } from "node:util";
 
 interface SharedFile {
-  /** null until the first read. */
+  /** The file's descriptor, or null until the first read. */
   fd: number | null;
   /** Readers, and reads in flight. */
   users: number;
 }
 
-/** By device and inode. */
+/** The open database files, by device and inode. */
 const files = new Map<string, SharedFile>();
 
 export class DatabaseReader {

@@ -5,7 +5,9 @@ import { pathBytes } from "#common/protocol/codec/path-text.ts";
 
 const ID_HEX_DIGITS = 32;
 
-/** In an encrypted pool the hash is keyed, so that the id cannot confirm a guessed path. */
+/**
+ * A dataset's id: a hash of its namespace and path. In an encrypted pool the hash is keyed, so that the id cannot confirm a guessed path.
+ */
 export function datasetId({ namespace, inNamespace }: { namespace: string; inNamespace: string }, poolKey: Uint8Array | undefined): string {
   const key = poolKey && poolSubkey(poolKey, "dataset ids");
   const hash = key === undefined ? createHash("sha256") : createHmac("sha256", key);

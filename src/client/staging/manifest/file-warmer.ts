@@ -55,7 +55,7 @@ export class FileWarmer {
   readonly #reader: DatabaseReader;
   readonly #settings: WarmerSettings;
   #coldReads = 0;
-  /** Infinite during a pass. */
+  /** The end of the pause between two passes. It is infinite during a pass. */
   #pausedUntilMs = 0;
 
   constructor(path: string, settings = SYSTEM) {

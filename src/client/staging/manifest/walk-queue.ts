@@ -8,9 +8,9 @@ const NO_HASH = new Uint8Array();
 
 /** Paths are for messages, and have one character per byte. */
 export interface WalkItems {
-  /** To list. */
+  /** A directory to list. */
   directory: { ino: number; fileId: FileId; path: string };
-  /** To follow. `ino` is its directory. */
+  /** A symbolic link to follow. `ino` is its directory. */
   link: { ino: number; target: string; path: string };
   /** An inode whose records must be fetched individually. */
   inode: { ino: number };

@@ -113,7 +113,7 @@ export class StagedCalls implements AnyCalls {
     return (await this.#node.call(op, request)).response;
   }
 
-  /** null if nothing is staged in the namespace. */
+  /** A namespace's staged view, or null if nothing is staged in it. */
   #of(namespace: string): StagedView | null {
     const view = this.#views.get(namespace);
     return view === undefined || view.isEmpty ? null : view;
@@ -273,7 +273,7 @@ export class StagedCalls implements AnyCalls {
 
   /** The node's response, or the result of `offline` while the connection is lost. */
   async #orOffline<T>(asked: Promise<T>, offline: () => T | null): Promise<T> {
-    // It may fail after the fallback, when nothing awaits it.
+    // The request may fail after the fallback, when nothing awaits it.
     asked.catch(() => undefined);
     for (;;) {
       const result = this.connected ? null : offline();

@@ -21,7 +21,7 @@ export class Rows<Row> {
     this.#insert = `INSERT OR REPLACE INTO ${layout.table} (${columns.join()}) VALUES (${columns.map(() => "?").join()})`;
   }
 
-  /** By the first key. */
+  /** Finds a row by its first key. Returns null if there is none. */
   find(key: number | string | Uint8Array): Row | null {
     const stored = this.#tables.get<StoredRow>(this.#find, key);
     if (stored === null) return null;
@@ -40,7 +40,7 @@ export class Rows<Row> {
     return this.#tables.all<StoredRow>(sql, ...values).map((stored) => this.#verified(stored));
   }
 
-  /** For a caller that can do without a corrupt row. */
+  /** The verified row, or null if it is missing or corrupt. This is for a caller that can do without a corrupt row. */
   ifIntact(stored: StoredRow | null): Row | null {
     return stored && this.#codec.verify(stored);
   }
