@@ -123,7 +123,7 @@ class Pass {
     if (this.#purpose === "delete") await directory.rename(partial, name);
   }
 
-  /** Returns whether it is gone. `isRecursive` is false for a directory that only makes way if it is empty. */
+  /** Deletes an entry, and returns whether it is gone. `isRecursive` is false for a directory that only makes way if it is empty. */
   async #remove(directory: Directory, entry: ListedName, path: Name, isRecursive = true): Promise<boolean> {
     const run = this.#run;
     if (entry.type === FileType.DIRECTORY) {
@@ -142,7 +142,7 @@ class Pass {
     return true;
   }
 
-  /** Returns whether none is left. */
+  /** Deletes a directory's entries, and returns whether none is left. */
   async #removeEntries(directory: Directory, path: Name): Promise<boolean> {
     let gone = 0;
     const count = await this.#forEach(directory.list(), path, async (entry, child) => {
@@ -157,7 +157,7 @@ class Pass {
     return gone === count;
   }
 
-  /** False: it was gone already. */
+  /** Deletes an entry. Returns false if it was gone already. */
   async #unlink(directory: Directory, { name, type }: ListedName): Promise<boolean> {
     if (this.#purpose !== "delete") return true;
     return await ignoring(GONE_ERRNOS, type === FileType.DIRECTORY ? directory.rmdir(name) : directory.unlink(name));

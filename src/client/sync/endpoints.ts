@@ -65,8 +65,8 @@ export async function openSource(source: Endpoint, namespaces: OpenNamespaces | 
 }
 
 /**
- * Creates it with its parents. In a dry run, null stands for a missing one. `isPrivate`: it is to get the source's mode, which may hide
- * the files in it.
+ * Creates the destination with its parents. In a dry run, null stands for a missing one. `isPrivate`: it is to get the source's mode, which
+ * may hide the files in it.
  * @throws CommandError, FsError
  */
 export async function openDestination(

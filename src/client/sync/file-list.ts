@@ -9,7 +9,7 @@ const NO_NAMES: ReadonlySet<Name> = new Set();
 
 export class FileList {
   readonly #isRecursive: boolean;
-  /** By the path of their directory. */
+  /** The listed names, by the path of their directory. */
   readonly #names = new Map<Name, Set<Name>>();
   /** The paths that bring their entries. */
   readonly #whole = new Set<Name>();
@@ -20,7 +20,7 @@ export class FileList {
     this.#isRecursive = isRecursive;
   }
 
-  /** It starts at the source's root, with or without a leading slash, and has no "..". */
+  /** Adds a listed path. It starts at the source's root, with or without a leading slash, and has no "..". */
   add(listed: Name): void {
     let path = "";
     for (const name of listed.split("/")) {
@@ -35,7 +35,7 @@ export class FileList {
     if (hasSlash || this.#isRecursive) this.#whole.add(path);
   }
 
-  /** Whether it is copied only for the sake of the listed paths below it. */
+  /** Whether a directory is copied only for the sake of the listed paths below it. */
   isOnlyImplied(path: Name): boolean {
     return this.#implied.has(path) && !this.takesAllOf(parentPath(path));
   }

@@ -8,9 +8,9 @@ import { nameOf } from "./tree.ts";
 
 export interface FilterRule {
   readonly includes: boolean;
-  /** In the encoding of path-text.ts. */
+  /** The pattern, in the encoding of path-text.ts. */
   readonly pattern: string;
-  /** Its file and line, for messages. */
+  /** The rule's file and line, for messages. */
   readonly origin?: string;
 }
 
@@ -34,7 +34,7 @@ const TOKEN = /\\(.)|\*+|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]|\{[^{}]*,[^{}]*\}|
 
 interface Rule {
   readonly includes: boolean;
-  /** For a path from the root. A directory's path ends in a slash. */
+  /** Matches a path from the root. A directory's path ends in a slash. */
   readonly regex: RegExp;
   /** Every match starts with this. */
   readonly prefix: string;
@@ -75,7 +75,7 @@ function readingsOf(rule: FilterRule): FilterRule[] {
   return pattern === rule.pattern || pattern === "" ? [rule] : [rule, { ...rule, pattern }];
 }
 
-/** `coversContent`: it also matches everything in a matching directory. */
+/** Compiles a rule. With `coversContent`, it also matches everything in a matching directory. */
 function compile(rule: FilterRule, coversContent: boolean): Rule {
   const { includes, pattern } = rule;
   const [, anchor, body = "", end] = /^(\/?)(.*?)(\/\*\*\*|\/?)$/s.exec(nameOf(pattern)) ?? [];

@@ -15,12 +15,12 @@ export interface Resolved {
   readonly type: number;
 }
 
-/** The same for a path that need not exist. Its missing names are appended as they are. */
+/** A location without symbolic links above its last name, for a path that need not exist. Its missing names are appended as they are. */
 export interface Traced {
   readonly location: Location;
-  /** null: it does not exist. */
+  /** The entry's type, or null if it does not exist. */
   readonly type: number | null;
-  /** Why it does not exist: a name of the path or of a link's target is missing, or a parent is no directory. */
+  /** Why the entry does not exist: a name of the path or of a link's target is missing, or a parent is no directory. */
   readonly lacks?: "name" | "target" | "directory";
 }
 
@@ -28,7 +28,10 @@ function refusal(given: Location, why: string): CommandError {
   return new CommandError(ExitStatus.failure, `${formatLocation(given)}: ${why}`);
 }
 
-/** `followsLast`: also follow the link that the path names itself, as a final slash does. @throws CommandError, FsError */
+/**
+ * Resolves the links in a location that must exist. `followsLast`: also follow the link that the path names itself, as a final slash does.
+ * @throws CommandError, FsError
+ */
 export async function followLinks(namespaces: OpenNamespaces, given: GivenLocation, followsLast: boolean): Promise<Resolved> {
   const { location, type, lacks } = await traceLinks(namespaces, given, followsLast);
   if (type === null && lacks !== "directory") throw refusal(given, "no such file or directory");

@@ -54,7 +54,7 @@ async function* remedies(run: Run, source: Directory, destination: Directory): A
   if (deletesBefore === true) {
     // The space of the last attempt's partial file must be free before it is measured.
     await destination.tree.sync();
-    // That attempt may also have freed space after it was refused, as when a hard link replaced a file.
+    // The last attempt may also have freed space after it was refused, as when a hard link replaced a file.
     if (await oldVersions.mayStay()) {
       yield;
       await destination.tree.sync();

@@ -4,7 +4,7 @@
  */
 import { edenGC } from "bun:jsc";
 
-/** Each leaves a few KiB. Only the young generation is collected, so the cost does not depend on the caches. */
+/** Each entry leaves a few KiB. Only the young generation is collected, so the cost does not depend on the caches. */
 const ENTRIES_BEFORE_COLLECTING = 2_048;
 
 let entries = 0;

@@ -22,7 +22,7 @@ export class HardLinks {
   /** All names of the changed files that have several in the tree. */
   readonly changed = new PathScope();
   readonly #groups = new Map<string, LinkGroup & { readonly turns: Serial; readonly paths: Name[]; left: number }>();
-  /** By the id of a destination's file: the source file for which it is kept. */
+  /** The source file for which each file of the destination is kept, by the latter's id. */
   readonly #claims = new Map<string, { readonly source: string; left: number }>();
 
   /** Runs the work on one name of `source`, after that on its earlier names. */
@@ -36,7 +36,10 @@ export class HardLinks {
     if (--group.left === 0) this.#groups.delete(identity);
   }
 
-  /** False: another name of `existing` is the copy of another source file, so this name needs its own inode. */
+  /**
+   * Claims `existing` as the copy of `source`. False: another name of `existing` is the copy of another source file, so this name needs its
+   * own inode.
+   */
   claim(existing: Stat, source: Stat): boolean {
     if (existing.nlink <= 1 && !this.#claims.has(existing.id)) return true;
     const claim = this.#claims.get(existing.id) ?? { source: source.id, left: existing.nlink };

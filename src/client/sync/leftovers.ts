@@ -9,7 +9,7 @@ import { childPath, keyOf } from "./scope.ts";
 import { selectedEntries } from "./survey.ts";
 import { type Directory, ignoring, type Stat, typeOf } from "./tree.ts";
 
-/** Whether it is a partial name that this shard is responsible for. `path`: of its directory. */
+/** Whether a name is a partial one that this shard is responsible for. `path` is the path of its directory. */
 export function isOwnPartial({ shard, options: { only } }: Run, path: Name, name: Name): boolean {
   const key = keyOfPartial(name);
   return key !== null && shard.ownsKey(key) && (path !== "" || only === undefined || key === keyOf(only));
@@ -46,7 +46,10 @@ function isUnchanged(before: Stat, now: Stat): boolean {
   return now.ctime.sec === before.ctime.sec && now.ctime.nsec === before.ctime.nsec;
 }
 
-/** For a directory below a partial name, which an interrupted run has filled from an earlier state of the source. */
+/**
+ * Discards the outdated entries of a directory below a partial name, which an interrupted run has filled from an earlier state of the
+ * source.
+ */
 export async function discardOutdated(run: Run, source: Directory, destination: Directory, path: Name): Promise<void> {
   for (const { name, type } of (await Array.fromAsync(destination.list())).flat()) {
     if (keyOfPartial(name) !== null) continue;
@@ -56,8 +59,8 @@ export async function discardOutdated(run: Run, source: Directory, destination: 
 }
 
 /**
- * For a full destination: searches all of it, also the directories that the source lacks. It spares the files that `source` can resume, and
- * returns the number of discarded entries.
+ * Discards the useless partial entries of a full destination. It searches all of it, also the directories that the source lacks. It spares
+ * the files that `source` can resume, and returns the number of discarded entries.
  */
 export async function discardUseless(run: Run, source: Directory | null, destination: Directory, path: Name = ""): Promise<number> {
   const partials = new Set<Name>();

@@ -15,7 +15,7 @@ export function swapCase(name: Name): Name {
   return name.replace(/[A-Za-z]/g, (letter) => (letter < "a" ? letter.toLowerCase() : letter.toUpperCase()));
 }
 
-/** Tries another spelling of one of its first names. null: none of these has a letter. */
+/** Whether a directory ignores case. Tries another spelling of one of its first names. null: none of these has a letter. */
 export async function ignoresCase(directory: Directory): Promise<boolean | null> {
   if (!directory.traits.mayIgnoreCase) return false;
   let swapped: Name | null = null;
@@ -32,7 +32,7 @@ export async function ignoresCase(directory: Directory): Promise<boolean | null>
   return swapped === null ? null : true;
 }
 
-/** The same with a file of its own. If that cannot be created, neither can two entries that collide. */
+/** Whether a directory ignores case, tested with a new file. If that cannot be created, neither can two entries that collide. */
 export async function ignoresCaseOfNewFile(directory: Directory, path: Name): Promise<boolean> {
   const name = uniqueName(path);
   const file = await directory.createFile(name).catch(() => null);
@@ -49,11 +49,11 @@ export async function ignoresCaseOfNewFile(directory: Directory, path: Name): Pr
 
 /** The entry that has the place of a source's name in the destination. */
 export interface OtherCase extends ListedName {
-  /** False: only the destination has it. */
+  /** Whether the source has this entry. False: only the destination has it. */
   readonly isInSource: boolean;
 }
 
-/** By the source's names. Of several that collide, the one that the destination has already keeps its place. */
+/** The collisions, by the source's names. Of several that collide, the one that the destination has already keeps its place. */
 export async function caseCollisions(
   source: AsyncIterable<readonly ListedName[]>,
   destination: Directory | null,

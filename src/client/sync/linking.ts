@@ -15,7 +15,7 @@ import { type Pair, walk } from "./walk.ts";
 const ROUNDS_MAX = 10;
 const PAUSE_MAX_MS = 100;
 
-/** Links an entry to the group's first name. `root`: of the destination. */
+/** Links an entry to the group's first name. `root` is the destination's root. */
 export async function linkTo(group: LinkGroup, root: Directory, entry: Pick<Entry, "destination" | "target" | "path">): Promise<void> {
   const { destination, path } = entry;
   const names = group.first?.path.split("/") ?? [];

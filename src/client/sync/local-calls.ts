@@ -34,7 +34,7 @@ const LOCAL_CALLS = {
     return { bsize, bfree, bavail, files, ffree };
   },
   fsync: (fd: number): void => fs.fsyncSync(fd),
-  /** Short only at the end of the file. */
+  /** A read is short only at the end of the file. */
   read: (fd: number, offset: number, into: Uint8Array): number => {
     let done = 0;
     for (let count = -1; count !== 0 && done < into.length; done += count)

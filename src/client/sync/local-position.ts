@@ -6,11 +6,11 @@ import { foldCase, swapCase } from "./letter-case.ts";
 import { nameOf, textOf } from "./tree.ts";
 
 export class LocalPosition {
-  /** Absolute and without symbolic links; empty for "/". */
+  /** The directory's absolute path without symbolic links; empty for "/". */
   readonly #path: Name;
-  /** null: the table lacks it, as in a chroot. */
+  /** The directory's mount, or null if the table lacks it, as in a chroot. */
   readonly #mount: MountEntry | null;
-  /** By mount point. */
+  /** The mount table, by mount point. */
   readonly #mounts: ReadonlyMap<Name, MountEntry>;
 
   private constructor(path: Name, mount: MountEntry | null, mounts: ReadonlyMap<Name, MountEntry>) {
@@ -19,7 +19,7 @@ export class LocalPosition {
     this.#mounts = mounts;
   }
 
-  /** `link`: of a descriptor, in /proc/self/fd. */
+  /** The position of an open directory. `link` is its descriptor's link in /proc/self/fd. */
   static of(link: string): LocalPosition {
     const path = readlinkSync(link, "buffer").toString("latin1");
     const mounts = readMounts();

@@ -6,7 +6,7 @@ import { workerUrl } from "#common/worker-url.ts";
 import type { ArgumentsOf, CallName, ResultOf } from "./local-calls.ts";
 import type { CallRequest, CallResponse } from "./local-worker.ts";
 
-/** Each takes 2 MiB, and 8 ms to start. With 1 ms for a call and 6 calls for a file, they read 5,000 files a second. */
+/** Each thread takes 2 MiB, and 8 ms to start. With 1 ms for a call and 6 calls for a file, they read 5,000 files a second. */
 const THREADS_MAX = 32;
 
 interface Call {
@@ -15,7 +15,7 @@ interface Call {
 }
 
 const waiting: Call[] = [];
-/** Each gives the next call to its Worker. */
+/** The idle Workers. Each function gives the next call to its Worker. */
 const idle: (() => void)[] = [];
 let count = 0;
 let isStarting = false;
@@ -32,7 +32,7 @@ export function callInThread<N extends CallName>(name: N, args: ArgumentsOf<N>):
   });
 }
 
-/** One at a time, so that a short burst starts few. They stay, but keep the process alive only while they work. */
+/** Starts Workers one at a time, so that a short burst starts few. They stay, but keep the process alive only while they work. */
 function startThread(): void {
   if (isStarting || count === THREADS_MAX || waiting.length === 0) return;
   isStarting = true;

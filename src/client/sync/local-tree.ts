@@ -81,7 +81,9 @@ class LocalTree implements Tree {
   /** The resolutions that the filesystem may have, coarsest first. */
   readonly #timeStepsNs: readonly number[];
   evictsPages = false;
-  /** Refused although the process is root: by NFS with root_squash, in a user namespace, or for lack of a capability. */
+  /**
+   * The changes that were refused although the process is root: by NFS with root_squash, in a user namespace, or for lack of a capability.
+   */
   readonly refused = { users: new Set<number>(), groups: new Set<number>(), xattrs: new Set<Name>() };
   /** A descriptor on each filesystem in the tree, by device. */
   readonly filesystems = new Map<string, number>();
@@ -102,7 +104,7 @@ class LocalTree implements Tree {
     return this.isRemote ? callInThread(name, args) : callHere(name, args);
   }
 
-  /** For a descriptor that was not written, or whose file is given up. */
+  /** Closes a descriptor that was not written, or whose file is given up. */
   release(fd: number): void {
     if (this.isRemote) callInThread("close", [fd]).catch(() => undefined);
     else callHere("close", [fd]);
@@ -139,7 +141,7 @@ class LocalTree implements Tree {
     return this.call("statfs", pathOf(this.filesystems.get(device) ?? this.rootFd));
   }
 
-  /** With root's reserve, which a deletion refills first. */
+  /** The free bytes, including root's reserve, which a deletion refills first. */
   async freeBytes(device = ""): Promise<number> {
     const { bfree, bsize } = await this.#statfs(device);
     return bfree * bsize;
@@ -195,7 +197,7 @@ class LocalNode implements TreeNode {
     }
   }
 
-  /** It blocks, so that no other task of this process sees the changed mode. */
+  /** Repeats a denied call while the inode's owner has access. It blocks, so that no other task of this process sees the changed mode. */
   protected unlocked<T>(denial: unknown, call: () => T): T {
     let error = denial;
     for (let attempt = 0; attempt < UNLOCK_ATTEMPTS_MAX && errnoOf(error) === Errno.EACCES && this.tree.isWritable; attempt++) {
@@ -314,7 +316,7 @@ class LocalDirectory extends LocalNode implements Directory {
   /** A namespace's names come from its writers, and need not be valid. @throws FsError */
   #valid(name: Name): Name {
     if (/^\.{0,2}$|[/\0]/.test(name)) throw new FsError("EINVAL", "this is not a valid name of a file");
-    // It holds the trash.
+    // The reserved directory holds the trash.
     if (this.tree.isWritable && this.traits.isNamespaceRoot && name === RESERVED_NAME) throw reservedNameError();
     return name;
   }

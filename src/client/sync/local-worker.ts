@@ -6,7 +6,7 @@ export interface CallRequest {
   readonly args: ArgumentsOf<CallName>;
 }
 
-/** The first has no request, and says that it is ready. */
+/** A Worker's response. The first has no request, and says that the Worker is ready. */
 export type CallResponse = { readonly result: unknown } | { readonly errno: number | undefined; readonly message: string };
 
 declare const self: Worker & { onmessage: ((event: MessageEvent<CallRequest>) => void) | null };

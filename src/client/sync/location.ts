@@ -9,13 +9,13 @@ const NAME_MAX_BYTES = 255;
 
 export interface Location {
   readonly namespace: string;
-  /** null: the live tree. */
+  /** The snapshot's name, or null for the live tree. */
   readonly snapshot: string | null;
-  /** Empty for the root. */
+  /** The names of the path; empty for the root. */
   readonly path: readonly Name[];
 }
 
-/** Also true for a misspelled one, such as kiseki:/data, which must not become a local directory. */
+/** Whether the text is a location. Also true for a misspelled one, such as kiseki:/data, which must not become a local directory. */
 export function isLocation(text: string): boolean {
   return /^kiseki:/i.test(text);
 }
@@ -41,7 +41,7 @@ export function parseLocation(text: string): Location {
 
 /** A location in a command's arguments. */
 export interface GivenLocation extends Location {
-  /** As in a mount, it then has to be a directory, or a symbolic link to one. */
+  /** Whether the path ends in a slash. As in a mount, it then has to be a directory, or a symbolic link to one. */
   readonly hasSlash?: boolean;
 }
 

@@ -8,7 +8,7 @@ const INITIAL_CAPACITY = 16;
 export class NameSet {
   #hashes = new BigUint64Array(INITIAL_CAPACITY);
   #count = 0;
-  /** null: the hashes are not sorted. */
+  /** A view of the sorted hashes as 32-bit halves, or null while they are not sorted. */
   #halves: Uint32Array | null = null;
 
   add(name: Name): void {

@@ -37,7 +37,10 @@ function withoutFreeSpace(plan: SpacePlan): SpacePlan {
   return { ...plan, capacity: { ...plan.capacity, free: { bytes: 0, inodes: 0 } } };
 }
 
-/** Its methods return false if a failure of the run has prevented the deletion. They throw as walk. */
+/**
+ * Deletes the old versions of the files that a copy replaces. Its methods return false if a failure of the run has prevented the deletion.
+ * They throw as walk.
+ */
 export class OldVersions {
   readonly #run: Run;
   readonly #source: Directory;
@@ -49,13 +52,13 @@ export class OldVersions {
     this.#destination = destination;
   }
 
-  /** Whether the rest of the copy seems to fit next to them. */
+  /** Whether the rest of the copy seems to fit next to the old versions. */
   async mayStay(): Promise<boolean> {
     const plans = await planSpace(this.#run, this.#source, this.#destination, this.#run.options.shard);
     return this.#run.counts.failures === 0 && plans.every((plan) => shortagesOf(plan).length === 0);
   }
 
-  /** For a caller that has measured the space itself. */
+  /** Deletes all old versions, for a caller that has measured the space itself. */
   async deleteAll(): Promise<boolean> {
     const plans = await planSpace(this.#run, this.#source, this.#destination, this.#run.options.shard);
     const all = plans.flatMap(({ oldVersions }) => [...oldVersions.values()]);

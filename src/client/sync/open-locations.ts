@@ -18,9 +18,9 @@ import { formatLocation, type Location } from "./location.ts";
 import { ignoring, typeOf } from "./tree.ts";
 import { EmptyDirectory, VfsDirectory, VfsTree } from "./vfs-tree.ts";
 
-/** Of directories that are created on the way to a location. */
+/** The mode of directories that are created on the way to a location. */
 const PARENT_MODE = 0o755;
-/** As many as a node sends to its object store at once (node/chunks/objects/store-slots.ts). */
+/** As many small transfers as a node sends to its object store at once (node/chunks/objects/store-slots.ts). */
 const SMALL_IN_FLIGHT_MAX = 128;
 /** No kernel keeps inode numbers here. With the default, this memory would grow until 330,000 files have passed. */
 const EVICTED_MAX = 32_768;
@@ -42,7 +42,7 @@ export async function openNamespaces(job: FilesystemJob, locations: readonly Loc
   return new OpenNamespaces(opened, namespaces.length > 1, job.config.trashDays != null);
 }
 
-/** As in a mount, a grant of one snapshot shows that under the namespace's name too. */
+/** Refuses a location outside the grant. As in a mount, a grant of one snapshot shows that under the namespace's name too. */
 function requireGranted({ namespace, snapshot }: Location, { namespaces }: SealedGrant): void {
   const granted = namespaces.find(({ name }) => name === namespace) ?? refuseOutsideGrant(`namespace ${namespace}`, namespaces);
   if (granted.snapshot !== null && snapshot !== null && snapshot !== granted.snapshot.name)
@@ -54,7 +54,7 @@ export class OpenNamespaces implements AsyncDisposable {
   /** Each namespace is a directory in the filesystem's root. */
   readonly #hasDirectories: boolean;
   readonly #isTrashGiven: boolean;
-  /** By address. */
+  /** The addresses of the snapshots that are in use. */
   readonly #usedSnapshots = new Set<string>();
 
   constructor(opened: OpenedFilesystem, hasDirectories: boolean, isTrashGiven: boolean) {
@@ -87,7 +87,10 @@ export class OpenNamespaces implements AsyncDisposable {
     return root;
   }
 
-  /** False only for a namespace that was never mounted, if the job's createsRoots is false. @throws CommandError, FsError */
+  /**
+   * Whether the namespace has a root directory. False only for a namespace that was never mounted, if the job's createsRoots is false.
+   * @throws CommandError, FsError
+   */
   async hasRoot(location: Location): Promise<boolean> {
     try {
       await this.#root({ ...location, snapshot: null });
@@ -109,7 +112,7 @@ export class OpenNamespaces implements AsyncDisposable {
     return attr;
   }
 
-  /** The same for a path that must exist. */
+  /** The attributes of a path that must exist. No symbolic link is followed. */
   async resolve(location: Location): Promise<Attr> {
     const attr = await this.find(location);
     if (attr === null) throw failure(location, "no such file or directory");

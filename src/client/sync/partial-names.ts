@@ -34,7 +34,7 @@ function derivedName(key: number, version: readonly unknown[]): Name {
   return `.kiseki-sync.${hex32(key)}.${createHash("sha256").update(JSON.stringify(version)).digest("hex").slice(0, 24)}`;
 }
 
-/** null: it is an ordinary name. */
+/** The key in a partial name, or null for an ordinary name. */
 export function keyOfPartial(name: Name): number | null {
   const key = PARTIAL_NAME.exec(name)?.[1];
   return key === undefined ? null : Number.parseInt(key, 16);

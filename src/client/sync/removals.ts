@@ -3,14 +3,14 @@ import type { Name } from "#client/fs/posix/vfs.ts";
 import type { ListedName } from "./tree.ts";
 
 export interface Removal extends ListedName {
-  /** The copy that waits under a partial name to take its place (target.ts). */
+  /** The copy that waits under a partial name to take the entry's place (target.ts). */
   readonly replacement?: { readonly partial: Name; readonly name: Name };
 }
 
 export class Removals {
   readonly entries = new Map<Name, Removal>();
   readonly subdirectories = new Map<Name, Removals>();
-  /** In the root: the partial names of all replacements. */
+  /** The partial names of all replacements. Only the root of the tree has them. */
   readonly waiting = new Set<Name>();
 
   get isEmpty(): boolean {

@@ -8,7 +8,7 @@ const RECORDS_MIN_BYTES = 128;
 export const RECORDS_MAX_BYTES = KIB;
 /** The credit that a small write needs beyond its bytes (fs/space). */
 const TENANT_MARGIN_BYTES = 512 * KIB;
-/** For the deletions of one day (client/fs/trash/trash-layout.ts). */
+/** The fewest directories that the trash needs for the deletions of one day (client/fs/trash/trash-layout.ts). */
 const TRASH_DIRECTORIES_MIN = 4;
 const TRASH_DIRECTORIES_MAX = 131;
 const NAMESPACE_MARGIN_BYTES = 2 * KIB;
@@ -17,7 +17,7 @@ const NAMESPACE_MARGIN_BYTES = 2 * KIB;
 export interface RestorePlan {
   readonly created: Space;
   readonly deleted: Space;
-  /** Of the created files, in chunks. */
+  /** The bytes that the created files have in chunks. */
   readonly sharedBytes: number;
 }
 
@@ -38,7 +38,7 @@ export function worstCase(inodes: number): Space {
   return { inodes, bytes: inodes * INLINE_FILE_MAX_BYTES };
 }
 
-/** Whether its bytes surely fit without deleting anything. */
+/** Whether a restore's bytes surely fit without deleting anything. */
 export function fitsInAddition({ bytes, inodes }: Space, left: QuotasLeft): boolean {
   return inodes === 0 || bytes + inodes * RECORDS_MAX_BYTES <= writableBytes(left);
 }
@@ -50,7 +50,7 @@ export function fitsWithTrash({ created, deleted, sharedBytes }: RestorePlan, le
   return fitsInAddition(created, left) && created.inodes + directories <= freeInodes(left);
 }
 
-/** False: it surely does not fit, even if it deletes first. */
+/** Whether a restore may fit. False: it surely does not fit, even if it deletes first. */
 export function mayFit({ created, deleted }: RestorePlan, left: QuotasLeft): boolean {
   const inodes = created.inodes - deleted.inodes;
   const bytes = created.bytes - deleted.bytes + inodes * (inodes > 0 ? RECORDS_MIN_BYTES : RECORDS_MAX_BYTES);

@@ -12,7 +12,7 @@ import { type Directory, typeOf } from "./tree.ts";
 
 const PERMISSION_BITS = 0o7777;
 
-/** null: it does not exist. Unlike OpenNamespaces.find, it accepts a parent that is no directory. */
+/** A location's attributes, or null if it does not exist. Unlike OpenNamespaces.find, it accepts a parent that is no directory. */
 async function attrAt(namespaces: OpenNamespaces, location: Location): Promise<Attr | null> {
   const hasParent =
     location.path.length === 0 ? await namespaces.hasRoot(location) : (await typeAt(namespaces, parentOf(location))) === FileType.DIRECTORY;
@@ -52,7 +52,7 @@ export class Restore {
     return await this.#sync(await namespaces.directory(live), { ...hooks, mayDeleteBefore: () => this.#mayDeleteBefore() });
   }
 
-  /** Changes nothing. null: some entries fail. */
+  /** Plans the restore, and changes nothing. null: some entries fail. */
   async plan(): Promise<RestorePlan | null> {
     const [namespaces, live] = [this.#namespaces, this.#liveParent];
     const plan = { created: { bytes: 0, inodes: 0 }, deleted: { bytes: 0, inodes: 0 }, sharedBytes: 0 };
@@ -109,7 +109,7 @@ async function restoreParent(source: Directory, destination: Directory, name: Na
   using created = await destination.open(name);
   const [{ mode, uid, gid }, xattrs] = await Promise.all([former.stat(), former.xattrs()]);
   await created.setAttributes({ uid, gid });
-  // It may have inherited an ACL.
+  // The new directory may have inherited an ACL.
   for (const key of (await created.xattrs()).keys()) await created.setXattr(key, null);
   for (const [key, value] of xattrs) await created.setXattr(key, value);
   await created.setAttributes({ mode: mode & PERMISSION_BITS });

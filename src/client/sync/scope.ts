@@ -2,7 +2,7 @@
 import type { Name } from "#client/fs/posix/vfs.ts";
 
 export interface Shard {
-  /** From 1 to `count`. */
+  /** The shard's number, from 1 to `count`. */
   readonly index: number;
   readonly count: number;
 }
@@ -10,7 +10,7 @@ export interface Shard {
 /** Paths are relative to the root, whose own path is empty. */
 export interface Scope {
   visits(directory: Name): boolean;
-  /** For an entry that is not a directory. */
+  /** Whether the walk works on an entry that is not a directory. */
   takes(path: Name): boolean;
 }
 

@@ -31,7 +31,7 @@ export class Tasks {
     this.#start(slots, task());
   }
 
-  /** For a task that adds others with the same slots, and so must not wait for one. Without a free slot, this awaits the task itself. */
+  /** Adds a task that adds others with the same slots, and so must not wait for one. Without a free slot, this awaits the task itself. */
   async addOrRun(slots: Slots, task: () => Promise<void>): Promise<void> {
     if (slots.tryTake()) this.#start(slots, task());
     else await task();

@@ -13,18 +13,18 @@ import { type Capacity, type Directory, errnoOf, STAT_BLOCK_BYTES, typeOf } from
 import type { Pair } from "./walk.ts";
 
 export interface OldVersion {
-  /** Those of its names that the copy replaces. */
+  /** The old file's names that the copy replaces. */
   readonly paths: Name[];
-  /** Nothing while another name keeps it. */
+  /** The space that deleting the file frees: nothing while another name keeps it. */
   gain: Space;
 }
 
-/** For one filesystem of the destination. */
+/** The space that a copy needs in one filesystem of the destination. */
 export interface SpacePlan {
   readonly device: string;
   readonly capacity: Capacity;
   readonly needed: Space;
-  /** By Stat.id. */
+  /** The files that the copy replaces, by Stat.id. */
   readonly oldVersions: Map<string, OldVersion>;
 }
 
@@ -55,7 +55,7 @@ export async function planSpace(run: Run, source: Directory, root: Directory, sh
   return await Promise.all(plans.values());
 }
 
-/** Of the nearest directory that exists. */
+/** The device of the nearest directory that exists. */
 async function deviceAbove(root: Directory, path: Name): Promise<string> {
   using opened = new DisposableStack();
   let directory = root;

@@ -15,7 +15,7 @@ import { type Directory, ignoring, isEmpty, type ListedName, type Stat, textOf, 
 /** A name of the source, and its directory in both trees. */
 export interface Named {
   readonly source: Directory;
-  /** null: a plan or a verification has not found it. */
+  /** The directory in the destination, or null if a plan or a verification has not found it. */
   readonly destination: Directory | null;
   /** The path of `destination`, which may have a partial name in it. */
   readonly destinationPath: Name;

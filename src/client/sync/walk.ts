@@ -46,7 +46,7 @@ interface Place extends Pick<Named, "source" | "destination" | "destinationPath"
 /** A destination's directory before the walk has changed it. */
 interface Before {
   isEmpty: boolean;
-  /** Its names, and those that the source has shown so far. null: nothing in it is to be deleted. */
+  /** The directory's names, and those that the source has shown so far. null: nothing in it is to be deleted. */
   readonly names: { readonly present: NameSet; readonly wanted: NameSet } | null;
   readonly partials: Map<Name, Stat>;
 }
@@ -133,7 +133,10 @@ class Walk {
     return this.#options.kind === "extras" && type === FileType.DIRECTORY ? `${name}/` : name;
   }
 
-  /** By the listing that was copied. So a source that is emptied later in the run does not take its copies with it. */
+  /**
+   * Finds the entries to delete, by the listing that was copied. So a source that is emptied later in the run does not take its copies with
+   * it.
+   */
   async #findExtras(destination: Directory, path: Name, { present, wanted }: NonNullable<Before["names"]>): Promise<void> {
     if (present.isSubsetOf(wanted)) return;
     for await (const page of destination.list()) {

@@ -14,7 +14,7 @@ interface Described {
   readonly attributes: string;
   readonly id: string;
 }
-/** By path, in sorted order. The root's is empty, and all others start with a slash. */
+/** A tree's entries by path, in sorted order. The root's is empty, and all others start with a slash. */
 export type Description = Record<string, Described>;
 
 export function pick<T>(choices: readonly T[]): T {

@@ -21,7 +21,7 @@ export class TestTenant {
     this.#node = node;
   }
 
-  /** It has the namespace "default" too. */
+  /** Creates a tenant with these namespaces, and with "default" too. */
   static async create(node: TestNode, namespaces: readonly string[] = []): Promise<TestTenant> {
     const tenant = new TestTenant(node);
     const client = await node.client(tenant.name);
