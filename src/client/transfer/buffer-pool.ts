@@ -5,7 +5,7 @@ export class BufferPool {
   readonly #countMax: number;
   readonly #bufferBytes: number;
   #count = 0;
-  /** The most recently used last. */
+  /** The idle buffers, the most recently used last. */
   readonly #free: Uint8Array[] = [];
   readonly #waiters: ((buffer: Uint8Array) => void)[] = [];
 

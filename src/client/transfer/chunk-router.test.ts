@@ -13,7 +13,7 @@ const IDS = Array.from({ length: 200 }, (_, n) => createHash("sha256").update(`$
 let router: ChunkRouter;
 let counts: TransferCounts;
 let log: string[];
-/** By address. "hangs": until the attempt's timeout. */
+/** The fault of each server, by address. "hangs": until the attempt's timeout. */
 let faults: Map<string, Error | "hangs">;
 let unreachable: Set<string>;
 let asked: string[];

@@ -11,7 +11,7 @@ const DOMAINS_TRIED = 2;
 const RANKS_PER_PROVIDER = 100;
 
 export interface FabricCandidate {
-  /** As in FABRIC_PROVIDERS. */
+  /** The provider's name, as in FABRIC_PROVIDERS. */
   readonly provider: string;
   /** A local address or device. null: unspecified. */
   readonly source: string | null;
@@ -21,9 +21,9 @@ export interface FabricCandidate {
 
 /** The fabrics that a mount may use: plain data, for structured clone. */
 export interface FabricChoice {
-  /** Best first. */
+  /** The providers, best first. */
   readonly providers: readonly string[];
-  /** The user has named them, so a server that lacks them is worth a line in the log. */
+  /** Whether the user has named the providers, so a server that lacks them is worth a line in the log. */
   readonly isNamed: boolean;
   /** The configured local address or device, or null. */
   readonly source: string | null;
@@ -38,7 +38,7 @@ export interface FabricPair {
   readonly provider: string;
   /** An address or device of this machine; null: the provider chooses. */
   readonly source: string | null;
-  /** Smaller is better. */
+  /** The pair's rank. Smaller is better. */
   readonly rank: number;
   /** The server's domains, in the order to try. Empty if it does not offer this provider. */
   readonly domains: readonly string[];
@@ -88,7 +88,7 @@ export function offeredPairs(
   }
 }
 
-/** Best first. The best local ports are rotated by the Worker's number, so that all adapters are used. */
+/** The routes to try, best first. The best local ports are rotated by the Worker's number, so that all adapters are used. */
 export function candidatesOf(pairs: readonly FabricPair[], failed: readonly FabricCandidate[], worker: number): FabricCandidate[] {
   const routesOf = ({ provider, source, domains }: FabricPair): FabricCandidate[] =>
     domains.map((domain) => ({ provider, source, domain }));

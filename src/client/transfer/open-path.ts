@@ -12,14 +12,14 @@ const PROBE_BYTES = 64 * KIB;
 export interface OpenPath {
   readonly link: FabricLink;
   readonly candidate: FabricCandidate;
-  /** Among the candidates that the server's offers gave. */
+  /** The route's position among the candidates that the server's offers gave. */
   readonly position: number;
   readonly isLast: boolean;
   /** All of the thread's slots. */
   readonly memory: Uint8Array;
   readonly macKey: Uint8Array;
   counter: number;
-  /** "leaving": it takes no new transfers. */
+  /** The path's state. "leaving": it takes no new transfers. */
   state: "opening" | "open" | "leaving" | "closed";
   readonly dropped: PromiseWithResolvers<void>;
 }

@@ -6,8 +6,8 @@
 import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 
 /**
- * For all Workers together. A node writes four of a tenant's chunks to its disk at a time, and they tend to complete together, so the disk
- * idles unless the next four have arrived.
+ * The buffers of all Workers together. A node writes four of a tenant's chunks to its disk at a time, and they tend to complete together,
+ * so the disk idles unless the next four have arrived.
  */
 const OWN_BUFFERS = 8;
 /** A borrowed buffer is given back after one to two times this long without use. */
@@ -18,7 +18,7 @@ export type Lender = (bytes: number) => (() => void) | null;
 
 /** A Worker, as far as this file needs it. */
 export interface BufferUser {
-  /** Frees all but `count` of its buffers. */
+  /** Frees all but `count` of the Worker's buffers. */
   keepBuffers(count: number): void;
 }
 

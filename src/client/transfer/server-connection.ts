@@ -16,13 +16,13 @@ export type NodeSettings = Pick<
 > & {
   /** The fabrics for chunk bodies. null: they go with their requests over TLS. */
   readonly rdma: RdmaSettings | null;
-  /** For tests: instead of OWNER_IDLE_MS and SERVER_IDLE_MS. */
+  /** An idle time with which tests replace OWNER_IDLE_MS and SERVER_IDLE_MS. */
   readonly idleMs?: number;
 };
 
 /** What all connections of a thread share. */
 export interface ThreadContext {
-  /** Each new connection uses the current ones. */
+  /** The thread's settings. Each new connection uses the current ones. */
   readonly settings: NodeSettings;
   readonly counts: TransferCounts;
   readonly fabric: ThreadFabric | null;
@@ -49,7 +49,7 @@ interface Link {
   inFlight: number;
   /** Checks of the idle timer since the last transfer. */
   idleChecks: number;
-  /** Its transfers fail with this. null: it has not ended. */
+  /** The error with which the link's transfers fail, or null if it has not ended. */
   endedBy: TransportError | null;
 }
 
@@ -58,7 +58,7 @@ interface Link {
  * server fails its transfers at once as "unreachable", since another server can take them (chunk-router.ts).
  */
 export class ServerConnection {
-  /** null: the tenant's owner. */
+  /** The chunk server's address, or null for the tenant's owner. */
   readonly #address: string | null;
   readonly #thread: ThreadContext;
   #link: Link | null = null;

@@ -14,7 +14,7 @@ const TRIAL_PAUSE = { firstMs: PAUSE_FIRST_MS, maxMs: 30_000 };
 const PROBED_MAX = 16;
 /** A transfer on trial gets this, plus twice the time that transfers have lately taken. */
 const TRIAL_MS = 2_000;
-/** The weight of that time after each further transfer. */
+/** The weight of the recent transfer time after each further transfer. */
 const USUAL_DECAY = 0.9;
 /** After so many servers have failed in a row, a firewall may block them all. No chunk then waits for one that was never reached. */
 const FAILED_IN_ROW_MAX = 3;
@@ -26,7 +26,7 @@ const LOG_LINES_MAX = 8;
 export class ServerState {
   readonly address: string;
   isSkipped = false;
-  /** It has responded since its last failure. */
+  /** Whether the server has responded since its last failure. */
   wasReached = false;
   /** Failed transfers since the last successful one. Above 0, the server is skipped or on trial. */
   failures = 0;
@@ -86,7 +86,7 @@ export class ServerHealth {
     this.#failedInRow = 0;
   }
 
-  /** Of concurrent failures, only the first counts. */
+  /** Skips a server that has failed. Of concurrent failures, only the first counts. */
   failed(server: ServerState, why: string): void {
     if (server.isSkipped) return;
     if (server.failures === 0) this.log(`chunk server ${server.address} is skipped until it responds again: ${why}`);

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { ServerRing } from "./server-ring.ts";
 
 const idOf = (n: number): Uint8Array => createHash("sha256").update(`chunk ${n}`).digest();
-/** Eight on each node. */
+/** Eight servers on each node. */
 const serversOf = (count: number) => Array.from({ length: count }, (_, i) => ({ name: `node${i >> 3}:${9101 + (i & 7)}` }));
 const IDS = Array.from({ length: 20_000 }, (_, n) => idOf(n));
 

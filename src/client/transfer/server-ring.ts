@@ -10,7 +10,7 @@ const MIX_FIRST = 0x85ebca6b;
 const MIX_SECOND = 0xc2b2ae35;
 
 export class ServerRing<Server extends { readonly name: string }> {
-  /** By name, which breaks ties. */
+  /** The servers, sorted by name, which breaks ties. */
   readonly #servers: readonly Server[];
   /** Two words for each server. With one, two among thousands could rank alike for every chunk. */
   readonly #seeds: Int32Array;

@@ -5,11 +5,14 @@ export interface Share {
   /** A range of Workers, by number. */
   readonly firstWorker: number;
   readonly lastWorker: number;
-  /** The main thread does too, for small transfers. */
+  /** Whether the main thread connects to the server too, for small transfers. */
   readonly isInline: boolean;
 }
 
-/** Each costs a second connection to that server. So a small cluster keeps the short path for all its chunks. */
+/**
+ * Limit on the servers that the main thread connects to. Each costs a second connection to that server. So a small cluster keeps the short
+ * path for all its chunks.
+ */
 const INLINE_SERVERS_MAX = 4;
 /** Uploads go to so many servers in turn. More would add no bandwidth, and cost each small file a TLS handshake. */
 const UPLOAD_SERVERS_MAX = 32;

@@ -9,7 +9,7 @@ export const SLOT_BYTES = alignedBytes(SEALED_CHUNK_MAX_BYTES);
 
 /** A stream, written or read, has at most this part of the arena in flight. */
 const STREAM_PART = 1 / 3;
-/** For other transfers meanwhile. */
+/** The slots for other transfers during a stream. */
 const SPARE_SLOTS = 4;
 
 /** A Worker's memory, in whole chunks: enough for a stream, within its share of what a mount may pin. */
@@ -34,7 +34,7 @@ export class SlotMemory {
     this.#free = new FreeRanges(this.mapped.length);
   }
 
-  /** null: none became free within `waitMs`. */
+  /** Takes a slot. Returns null if none became free within `waitMs`. */
   take(bytes: number, waitMs: number): MemoryRange | Promise<MemoryRange | null> {
     const slot = this.#free.take(bytes);
     if (slot !== null) return slot;

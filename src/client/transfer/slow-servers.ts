@@ -110,7 +110,10 @@ export class SlowServers {
     this.#speeds.delete(address);
   }
 
-  /** Only peers with a transfer since the server's last strike count, because the others may have become slow too. */
+  /**
+   * The median of the other servers' worst times. Only peers with a transfer since the server's last strike count, because the others may
+   * have become slow too.
+   */
   #medianOfPeers(speed: Speed, kind: TransferKind): number | undefined {
     const times: number[] = [];
     for (const { [kind]: peer } of this.#speeds.values()) {

@@ -20,7 +20,10 @@ import { TransferCounts } from "./transfer-counts.ts";
 
 /** A transfer waits this long for a slot, which covers the slowest request to a healthy object store. */
 const SLOT_WAIT_MS = 2_000;
-/** The same if RLIMIT_MEMLOCK has cut the memory. TLS then carries the rest, since waiting would limit the transfers in flight. */
+/**
+ * A transfer waits this long for a slot if RLIMIT_MEMLOCK has cut the memory. TLS then carries the rest, since waiting would limit the
+ * transfers in flight.
+ */
 const SCARCE_SLOT_WAIT_MS = 20;
 /** An endpoint is replaced when this part of the memory is quarantined. */
 const QUARANTINE_MAX = 1 / 4;
@@ -32,7 +35,7 @@ export interface RdmaSettings extends FabricChoice {
   readonly slots: number;
   /** The thread's number. */
   readonly worker: number;
-  /** For tests: instead of RdmaPath's BETTER_AFTER_MS. */
+  /** A time with which tests replace RdmaPath's BETTER_AFTER_MS. */
   readonly betterAfterMs?: number;
 }
 
@@ -47,7 +50,7 @@ interface Port extends Pumped {
   readonly quarantined: MemoryRange[];
   /** Slots that wait for a server. */
   transfers: number;
-  /** It takes no new links or transfers. */
+  /** Whether the port takes no new links or transfers. */
   isWorn: boolean;
   readonly closed: PromiseWithResolvers<void>;
 }
@@ -58,11 +61,11 @@ export interface FabricLink {
   readonly target: TargetLink;
   /** The slots that the server may use. */
   readonly slots: Set<MemoryRange>;
-  /** Those whose transfer has no outcome yet. */
+  /** The slots whose transfer has no outcome yet. */
   readonly inFlight: Set<MemoryRange>;
   /** Aborted when the link is closed, after which its memory must not be touched. */
   readonly gone: AbortController;
-  /** Its path should close it as soon as it is idle. */
+  /** Called when the link's path should close it as soon as it is idle. */
   readonly onWorn: () => void;
 }
 
@@ -202,7 +205,7 @@ export class ThreadFabric {
     return this.#ports.values().every(({ endpoint }) => endpoint.writesOnlyInPoll === true);
   }
 
-  /** Its requests fail at once. */
+  /** Closes a link. Its requests fail at once. */
   unlink(link: FabricLink): void {
     const { port, slots, inFlight } = link;
     if (!port.links.delete(link)) return;
@@ -231,7 +234,7 @@ export class ThreadFabric {
     try {
       port.endpoint.close();
     } catch {
-      // It may still write, so its memory stays mapped, and gets no new port.
+      // The endpoint may still write, so its memory stays mapped, and gets no new port.
       if (this.#memory === port.memory) this.#memory = null;
       for (const other of this.#ports) wear(other);
       return;
@@ -271,7 +274,7 @@ export class ThreadFabric {
   }
 }
 
-/** The server's transfers, and a retired port's last connections, make progress only then. */
+/** Whether the port must be polled, so that the server's transfers, or a retired port's last connections, make progress. */
 function needsPolling({ endpoint, transfers, links }: Port): boolean {
   return !endpoint.isPassive && (transfers > 0 || links.size === 0);
 }

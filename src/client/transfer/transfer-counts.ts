@@ -3,12 +3,12 @@ import { FABRIC_PROVIDERS } from "#common/protocol/fabric/providers.ts";
 
 const FIELDS = ["fabricTransfers", "fabricBytes", "fallbacks", "tlsTransfers", "tlsBytes", "otherNodes", "detours", "openPaths"] as const;
 type Field = (typeof FIELDS)[number];
-/** After the counters: the position of the provider in FABRIC_PROVIDERS, plus one. */
+/** The index of the value after the counters, which is the position of the provider in FABRIC_PROVIDERS, plus one. */
 const PROVIDER_AT = FIELDS.length;
 
 /**
- * fallbacks: fabric transfers repeated over TLS. otherNodes: transfers served by a chunk server other than the owner's process. detours:
- * transfers that such a server could not serve. openPaths: 1 while a fabric is in use.
+ * The totals of the counters. fallbacks: fabric transfers repeated over TLS. otherNodes: transfers served by a chunk server other than the
+ * owner's process. detours: transfers that such a server could not serve. openPaths: 1 while a fabric is in use.
  */
 export type TransferTotals = Record<Field, number>;
 
@@ -49,7 +49,7 @@ export class TransferCounts {
     this.#values[FIELDS.indexOf("openPaths")] = isOpen ? 1 : 0;
   }
 
-  /** That of the thread's newest path. null: it has had none. */
+  /** The provider of the thread's newest path. null: it has had none. */
   get provider(): string | null {
     return FABRIC_PROVIDERS[(this.#values[PROVIDER_AT] ?? 0) - 1]?.name ?? null;
   }

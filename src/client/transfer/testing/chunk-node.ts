@@ -33,7 +33,7 @@ export interface TestChunkNode {
   puts: number;
   /** Called before any request, even hello and ping. It may wait. */
   beforeRequest: (op: string) => Promise<void> | void;
-  /** Its responses to hello and to chunkServers. */
+  /** The node's responses to hello and to chunkServers. */
   members: string[];
   servers: ChunkServer[];
   /** Called before each chunkPut's response. It may wait, or throw a NodeError. */

@@ -11,13 +11,16 @@ import type { RdmaPath } from "../rdma-path.ts";
 import { type RdmaSettings, ThreadFabric } from "../thread-fabric.ts";
 import { TransferCounts } from "../transfer-counts.ts";
 
-/** For other hardware: comma-separated libfabric provider names, and our address on that fabric. */
+/**
+ * The providers to test. For other hardware, the environment gives comma-separated libfabric provider names, and our address on that
+ * fabric.
+ */
 export const TEST_PROVIDERS = (process.env.KISEKI_TEST_FABRICS ?? "net,tcp;ofi_rxm,tcp-direct").split(",");
 export const FABRIC_ADDRESS = process.env.KISEKI_TEST_FABRIC_ADDRESS ?? "127.0.0.1";
 
 export interface TestThread {
   readonly fabric: ThreadFabric;
-  /** Its log. */
+  /** The lines that the thread has logged. */
   readonly said: string[];
   readonly counts: TransferCounts;
 }
