@@ -171,7 +171,7 @@ describe("unreferenced chunks", () => {
   };
   /** Runs garbage collection after GRACE_MS. The node's own collector stops, because it would take the candidates for a moment. */
   const collect = async (graceMs = GRACE_MS) => {
-    await node.node.collector.stop();
+    await node.node.maintenance.collector.stop();
     await Bun.sleep(2 * GRACE_MS);
     const tenants = new Map([["acme", await node.node.tenant("acme")]]);
     return await new GarbageCollector(tenants, graceMs, null, { info: () => undefined, error: () => undefined }).collect(graceMs);
@@ -226,7 +226,7 @@ describe("unreferenced chunks", () => {
     await leaving.call("bye", {});
     lost.abandon();
     const tenant = await node.node.tenant("acme");
-    await until(() => node.node.database.sessions().length <= 1);
+    await until(() => node.node.storage.database.sessions().length <= 1);
     tenant.holds.endOld(false);
     expect(await collect()).toBe(1);
     expect(await present(other)).toEqual([2]);
@@ -248,7 +248,7 @@ describe("unreferenced chunks", () => {
     expect(await part(2)).toMatchObject({ chunks: 1, freedChunks: 0, keptChunks: 1 });
     await commit(client, { puts: [put(regionKey(5, 0), "x", 0, [chunkId(1)])] });
     await client.close();
-    await until(() => node.node.database.sessions().length === 0);
+    await until(() => node.node.storage.database.sessions().length === 0);
     // The last session has ended, so no client can resume after the restart.
     await node.restart();
     client = await node.client("acme");
@@ -416,7 +416,7 @@ describe("sessions", () => {
     const keys = [inodeKey(10), inodeKey(11)];
     const stored = async () => (await back.call("get", { ns: NS, keys })).response.records.map((record) => record !== null);
     expect(await stored()).toEqual([true, true]);
-    const { sessions } = node.node;
+    const { sessions } = node.node.tenants;
     for (const session of sessions.all) session.lastHeardMs -= DORMANT_AFTER_MS;
     await until(async () => sessions.all.length < ids.length && !(await stored())[0], "the expiry");
     expect(await stored()).toEqual([false, true]);

@@ -92,7 +92,7 @@ test.concurrent("a deleted namespace and an interrupted copy leave nothing, also
 test.concurrent("[CRED-5] a node presents its renewed certificate to other nodes", async () => {
   await using cluster = await ChangingCluster.create(FIRST, 2);
   await cluster.start(SECOND, { renewalCheckMs: 2_000 });
-  const { peers } = cluster.nodes.get(SECOND).node.member;
+  const { peers } = cluster.nodes.get(SECOND).node.storage.member;
   const before = peers.identity.cert;
   const pki = join(cluster.dataDir(SECOND), "pki");
   const expiring = await issueNode(cluster.file.ca, cluster.file.cluster, "n", ["127.0.0.1"], 10);

@@ -23,7 +23,7 @@ export function pageAddress({ http }: ServeOptions): Address | null {
 export async function openPage(address: Address, options: ServeOptions, node: StorageNode, logger: Logger): Promise<PageServer> {
   const pathOf = (file: string | undefined): string | null => (file === undefined ? null : resolve(file));
   try {
-    const { ca } = readCluster(node.settings.directory.pki);
+    const { ca } = readCluster(node.storage.directory.pki);
     return servePage(
       { ...address, tokenFile: pathOf(options.httpTokenFile), certificateFile: pathOf(options.httpCertificate) },
       {

@@ -58,7 +58,7 @@ test("[SNAP-8] expiry keeps the snapshots that are held, mounted or granted, for
   const mount = await node.client("t");
   for (const id of [held, mounted]) await mount.call("snapshotUse", { ns: snapshotAddress("rotated", id) });
   const record = (serial: string, name: string, snapshot: string, leftMs: number): Promise<void> =>
-    node.node.grantRegistry.record(
+    node.node.access.grantRegistry.record(
       { name: "t", renamed: null },
       { serial, label: "", createdMs: Date.now(), expiresMs: Date.now() + leftMs, namespaces: [{ name, isWritable: false, snapshot }] },
     );
@@ -71,7 +71,7 @@ test("[SNAP-8] expiry keeps the snapshots that are held, mounted or granted, for
   expect(await expireAll("rotated")).toEqual(kept);
 
   await mount.call("bye", {});
-  await node.node.grantRegistry.revoke("t", { serials: ["4a"], force: false, all: false });
+  await node.node.access.grantRegistry.revoke("t", { serials: ["4a"], force: false, all: false });
   expect(await expireAll("rotated")).toEqual({ held: "held", mounted: "", granted: "" });
 });
 

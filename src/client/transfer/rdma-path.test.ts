@@ -284,10 +284,10 @@ test("[FABRIC-3] with transport=auto, a fabric that the node lacked at first is 
   expect(said).toEqual([]);
   const logger = { info: () => undefined, warn: () => undefined };
   for (let life = 0; life < 2; life++) {
-    await own.node.rdma?.stop();
+    await own.node.serving.rdma?.stop();
     const value = await RdmaService.start([{ name: TCP_DIRECT, source: ADDRESS }], logger);
     // A restart of the node would also end the client's connection.
-    Object.defineProperty(own.node, "rdma", { value, configurable: true });
+    Object.defineProperty(own.node.serving, "rdma", { value, configurable: true });
     await until(put, "a transfer");
   }
   expect(counts.provider).toBe(TCP_DIRECT);

@@ -19,7 +19,7 @@ let nodes: TestNode[];
 beforeAll(async () => {
   const fabrics = TEST_PROVIDERS.map((name) => ({ name, source: FABRIC_ADDRESS }));
   nodes = await Promise.all([0, 1].map(() => TestNode.start({ fabrics })));
-  await until(() => nodes.every(({ node }) => node.rdma?.offers.length === fabrics.length), "the fabrics");
+  await until(() => nodes.every(({ node }) => node.serving.rdma?.offers.length === fabrics.length), "the fabrics");
 });
 afterAll(() => Promise.all(nodes.map((node) => node.stop())));
 

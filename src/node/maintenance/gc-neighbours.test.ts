@@ -49,7 +49,7 @@ describe.each([6, 60])("with %d idle namespaces", (count) => {
     }
     await client.close();
     await node.restart();
-    await node.node.collector.stop();
+    await node.node.maintenance.collector.stop();
     tenant = await node.node.tenant("acme");
     collector = new GarbageCollector(new Map([["acme", tenant]]), 0, null, { info: () => undefined, error: () => undefined });
   });

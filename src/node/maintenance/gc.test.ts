@@ -34,7 +34,7 @@ afterEach(() => node.stop());
 /** Restarts the node. The test collects in its place. */
 async function restart(): Promise<Tenant> {
   await node.restart();
-  await node.node.collector.stop();
+  await node.node.maintenance.collector.stop();
   return await node.node.tenant("acme");
 }
 

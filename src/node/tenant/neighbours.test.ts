@@ -23,7 +23,7 @@ let lastId = 1;
 const startNode = async (): Promise<void> => {
   node = await TestNode.start({ scrubBytesPerSecond: 0 });
 };
-const limit = (change: LimitsChange) => setLimits.apply(node.node.settings, { tenant: "t", ...change });
+const limit = (change: LimitsChange) => setLimits.apply(node.node.maintenance.settings, { tenant: "t", ...change });
 
 afterEach(() => jest.restoreAllMocks());
 
@@ -97,7 +97,7 @@ describe.each([3, 30])("with %i idle namespaces and a tenant's quota", (count) =
     const opened = jest.spyOn(OpenShards.prototype, "added");
     const client = await node.client("t");
     const tenant = await node.node.tenant("t");
-    void node.node.scheduler.tenantQueue("t").namespaces.common.run(() => tenant.usage());
+    void node.node.storage.scheduler.tenantQueue("t").namespaces.common.run(() => tenant.usage());
     expect(tenant.namespaces().filter(({ shard }) => shard.totals() !== null).length).toBeLessThanOrEqual(READ_AT_ONCE_MAX);
     await nodeMetrics(node.node.view);
     expect(await usedBy(client)).toEqual({ inodes: count, bytes: count * RECORD_BYTES, namespaces: count + 1 });

@@ -49,7 +49,7 @@ export class SimulatedNode {
   }
 
   get isServing(): boolean {
-    return this.running?.node.member.routing.serves(this.#world.site.tenant) === true;
+    return this.running?.node.storage.member.routing.serves(this.#world.site.tenant) === true;
   }
 
   /** An empty data directory. It has certificates, because issuing them takes real time. */

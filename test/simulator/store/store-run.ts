@@ -124,7 +124,7 @@ export class StoreRun {
     for (const waitMs of [POLL_MS, RETURN_MS]) {
       if (await this.#comesTrue(() => bucket.chunkKeys.length === 0, waitMs)) return;
       // In a tenant this small, the uploads that a crash interrupts can stop an unforced sweep.
-      await this.#topology.atOwner((node) => node.protection.gc(FORCED_SWEEP));
+      await this.#topology.atOwner((node) => node.maintenance.protection.gc(FORCED_SWEEP));
     }
     if (bucket.chunkKeys.length > 0) this.#world.history.find("chunks outlast kiseki gc", bucket.chunkKeys.join());
   }

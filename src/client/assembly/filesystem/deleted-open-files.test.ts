@@ -78,7 +78,7 @@ test("[SHARE-4] a file stays for a mount that is silent when it is deleted, and 
   const { deleter, opener, ino, handle, isStored, freed } = await setUp();
   const open = opener.fs.describeOpen();
   const memory = opener.kill();
-  for (const session of node.node.sessions.all) if (session.id.toHex() === opener.sessionId.toHex()) session.lastHeardMs -= 10_000;
+  for (const session of node.node.tenants.sessions.all) if (session.id.toHex() === opener.sessionId.toHex()) session.lastHeardMs -= 10_000;
   await deleter.fs.unlink(caller(), ROOT, "f");
   await deleter.end();
   expect(await isStored()).toBe(true);

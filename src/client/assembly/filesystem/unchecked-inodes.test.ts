@@ -138,7 +138,7 @@ test("[ATOMIC-6] a chmod of a user's own directory does not apply to another use
   await first.fs.syncAll();
   const own = (await first.fs.mkdir(caller(USER), parent, "shared", 0o777)).ino;
   const memory = first.kill();
-  for (const session of node.node.sessions.all) if (session.id.toHex() === first.sessionId.toHex()) session.lastHeardMs -= 10_000;
+  for (const session of node.node.tenants.sessions.all) if (session.id.toHex() === first.sessionId.toHex()) session.lastHeardMs -= 10_000;
   const theirs = (await other.fs.mkdir(caller(OTHER), parent, "shared", 0o1777)).ino;
   await other.fs.syncAll();
   const next = await first.restart(memory);

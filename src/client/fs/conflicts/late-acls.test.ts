@@ -27,7 +27,7 @@ test("[ACL-2] a rebase keeps inherited ACLs, birth times and temporary files, an
   await first.fs.setxattr(caller(), contested, ACCESS_ACL, ACL, 0);
   expect(first.requests).not.toContain("commit");
   const memory = first.kill();
-  for (const session of node.node.sessions.all) if (session.id.toHex() === first.sessionId.toHex()) session.lastHeardMs -= 10_000;
+  for (const session of node.node.tenants.sessions.all) if (session.id.toHex() === first.sessionId.toHex()) session.lastHeardMs -= 10_000;
   await other.fs.setxattr(caller(), contested, "user.a", Buffer.from("theirs"), 0);
   await other.fs.syncAll();
   const next = await first.restart(memory);

@@ -66,7 +66,7 @@ function loseResponseAndSession(meanwhile: () => Promise<unknown>): void {
     if (op !== "commit") return await call(op, ...rest);
     client.call = call;
     await call(op, ...rest);
-    const { sessions } = node.node;
+    const { sessions } = node.node.tenants;
     const session = sessions.all.find(({ id }) => id.toHex() === sessionId.toHex()) as Session;
     const { meta } = session;
     await sessions.end(session, true);

@@ -44,7 +44,7 @@ test(
     for (const name of NAMES) await add(name);
     // A node that has not heard of the last one would choose other replicas.
     await until(
-      () => nodes.values().every(({ node }) => node.member.nodes.addresses.length === NAMES.length),
+      () => nodes.values().every(({ node }) => node.storage.member.nodes.addresses.length === NAMES.length),
       "all nodes to know each other",
     );
     const addrs = [...nodes.values()].map(({ address }) => address);

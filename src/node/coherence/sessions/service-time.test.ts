@@ -38,7 +38,7 @@ async function recalledHolder() {
 
 test("[SHARE-14] a shutdown that outlasts a lease takes no range", async () => {
   const { lostFiles } = await recalledHolder();
-  const { collector } = node.node;
+  const { collector } = node.node.maintenance;
   const stop = collector.stop.bind(collector);
   spyOn(collector, "stop").mockImplementation(() => Bun.sleep(LEASE_MS + 500).then(stop));
   await node.restart();

@@ -31,14 +31,21 @@ function restart(): void {
   sessions?.close();
   Object.assign(tenant, { holds: new ChunkHolds() });
   const logger = { info: () => {}, error: (fields: object) => void errors.push(fields) };
-  sessions = new Sessions(node.node.database, new Map([[tenant.name, tenant]]), () => isServing, logger, SESSION_TIMEOUT_MS, SESSIONS_MAX);
+  sessions = new Sessions(
+    node.node.storage.database,
+    new Map([[tenant.name, tenant]]),
+    () => isServing,
+    logger,
+    SESSION_TIMEOUT_MS,
+    SESSIONS_MAX,
+  );
   sessions.load();
 }
 
 beforeEach(async () => {
   node = await TestNode.start({ scrubBytesPerSecond: 0 });
   // It would pause on a fake timer, and the node could not stop.
-  await node.node.collector.stop();
+  await node.node.maintenance.collector.stop();
   tenant = await node.node.tenant("acme");
   errors = [];
   isServing = true;
@@ -99,7 +106,7 @@ async function hasOrphan(): Promise<boolean> {
 test("a new session is stored together with its mark", () => {
   const id = randomSessionId();
   const connection = { connection: { remoteAddress: "127.0.0.1:1" }, close: () => {} } as unknown as FrameSession;
-  const laterWrite = jest.spyOn(node.node.database, "setSessionState");
+  const laterWrite = jest.spyOn(node.node.storage.database, "setSessionState");
   expect(sessions.hello(id, tenant.name, "meta", connection, "grant").session?.marks).toEqual(new Set(["grant"]));
   expect(laterWrite).not.toHaveBeenCalled();
   restart();

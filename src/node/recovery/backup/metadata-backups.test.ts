@@ -24,7 +24,7 @@ afterEach(async () => {
 /** Backs up a tenant with one key. `beforePut` can delay or fail the store's writes. */
 async function setUp(beforePut: (name: string) => Promise<void>) {
   const [node, root] = [await TestNode.start(), mkdtempSync(join(tmpdir(), "kiseki-store-"))];
-  const { database } = node.node;
+  const { database } = node.node.storage;
   const directory = new DataDirectory(node.dataDir);
   const tenants = new Map([["t", await node.node.tenant("t")]]);
   database.addKey("t", 1, new Uint8Array(60).fill(7));

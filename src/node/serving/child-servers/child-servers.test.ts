@@ -19,7 +19,7 @@ test("[SERVER-4] a default server whose port is taken uses another", async () =>
   using _taken = Bun.listen({ hostname: "127.0.0.1", port: first, socket: { data() {} } });
   node = await TestNode.start({ chunkServers: { ports: [first, first + 1], isRequired: false, start: startHere } });
   const client = await node.client("acme");
-  await until(() => node.node.member.nodes.chunkServers.length === 2);
+  await until(() => node.node.storage.member.nodes.chunkServers.length === 2);
   const [moved, kept] = (await client.call("chunkServers", {})).response.servers;
   expect(kept).toEqual({ address: `:${first + 1}`, takesUploads: true });
   expect(moved?.address).not.toBe(`:${first}`);
@@ -49,7 +49,7 @@ test("[CRED-5] a server follows the renewal of its node's certificate", async ()
   node = await TestNode.start({ renewalCheckMs: 50, chunkServers: { ports: [0], isRequired: true, start: startHere } });
   const pki = join(node.dataDir, "pki");
   const tls = await node.identity("acme");
-  const port = Number(node.node.member.nodes.chunkServers[0]?.address.slice(1));
+  const port = Number(node.node.storage.member.nodes.chunkServers[0]?.address.slice(1));
   const presented = async (): Promise<string | undefined> => {
     const connection = await tcpTls.connect({ host: "127.0.0.1", port, tls, timeoutMs: 10_000 }).catch(() => null);
     connection?.destroy("done");

@@ -52,7 +52,7 @@ test(
     const { members } = (await client.call("discover", {})).response;
     const owner = members.find(({ role }) => role === "owner")?.address;
     const other = nodes.find(({ address }) => address !== owner) as TestNode;
-    await until(async () => other.node.member.tenants.knows("acme"), "the other node to have heard of the tenant");
+    await until(async () => other.node.storage.member.tenants.knows("acme"), "the other node to have heard of the tenant");
     const proxy = await first.client("acme", { addrs: [other.address], role: "chunks" });
     const commit = async (id: number, n: number | null) => {
       const puts = [{ key: regionKey(5, 0), link: 0, chunks: n === null ? [] : [idOf(n)], value: new Uint8Array(1) }];
@@ -90,7 +90,7 @@ test(
     const client = await first.client("granting", { addrs: nodes.map(({ address }) => address) });
     const owner = (await client.call("discover", {})).response.members.find(({ role }) => role === "owner")?.address;
     const other = nodes.find(({ address }) => address !== owner) as TestNode;
-    await until(async () => other.node.member.tenants.knows("granting"), "the other node to have heard of the tenant");
+    await until(async () => other.node.storage.member.tenants.knows("granting"), "the other node to have heard of the tenant");
     const proxy = await first.client("granting", { addrs: [other.address], role: "chunks" });
     const put = (by: NodeClient) => codeOf(by.call("chunkPut", { id: idOf(9) }, { body: [BODY] }));
     expect(await put(proxy)).toBe("done");

@@ -26,9 +26,9 @@ beforeEach(async () => {
   node = await TestNode.start({ chunkServers: { ports: [0, 0], isRequired: true, start: startHere } });
   owner = await node.client("acme", { sessionId });
   const connect = ({ address }: { address: string }) => node.client("acme", { addrs: [`127.0.0.1${address}`], role: "chunks", sessionId });
-  servers = await Promise.all(node.node.member.nodes.chunkServers.map(connect));
+  servers = await Promise.all(node.node.storage.member.nodes.chunkServers.map(connect));
   tenant = await node.node.tenant("acme");
-  played = node.node.authority.open();
+  played = node.node.serving.authority.open();
 });
 afterEach(async () => {
   mock.restore();
@@ -73,10 +73,10 @@ test("[SERVER-7] a deletion waits for a server's write, and the receipt of a del
 test("[SERVER-7] a chunk whose receipt is never presented stays while its session lives, and then goes without a sweep", async () => {
   const id = newId();
   await put(servers[0], id);
-  await node.node.collector.sweepAll(tenant, { graceMs: 0, dryRun: false, force: true });
+  await node.node.maintenance.collector.sweepAll(tenant, { graceMs: 0, dryRun: false, force: true });
   expect(existsSync(pathOf(id))).toBe(true);
   await owner.close();
-  await until(async () => await node.node.collector.collect(0).then(() => !existsSync(pathOf(id))));
+  await until(async () => await node.node.maintenance.collector.collect(0).then(() => !existsSync(pathOf(id))));
 });
 
 test("[SERVER-7] a dead server leaves no temporary file or reserved space, and the node rewrites a chunk that it had not synced", async () => {

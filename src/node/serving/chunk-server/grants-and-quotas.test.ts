@@ -33,7 +33,7 @@ beforeAll(async () => {
   etcd = process;
   file = await testClusterFile(url, directory, 2);
   for (const node of ["a", "b", "c", "d"]) nodes.push(await TestNode.start({ cluster: { file, node, address: null } }));
-  await until(() => nodes.every(({ node }) => node.member.nodes.addresses.length === nodes.length), "all nodes to know each other");
+  await until(() => nodes.every(({ node }) => node.storage.member.nodes.addresses.length === nodes.length), "all nodes to know each other");
 });
 afterAll(async () => {
   for (const node of nodes) await node.stop();
@@ -62,15 +62,18 @@ async function project(limits: { tenant?: number; out?: number } = {}) {
   const { members } = (await own.call("discover", {})).response;
   const withRole = (role: string) => nodes.filter((node) => members.some((one) => one.address === node.address && one.role === role));
   const [[owner], [replica], others] = ["owner", "replica", "other"].map(withRole) as [[TestNode], [TestNode], [TestNode, TestNode]];
-  await setLimits.apply(owner.node.settings, { tenant: name, bytes: limits.tenant });
-  await setLimits.apply(owner.node.settings, { tenant: name, ns: "out", bytes: limits.out });
+  await setLimits.apply(owner.node.maintenance.settings, { tenant: name, bytes: limits.tenant });
+  await setLimits.apply(owner.node.maintenance.settings, { tenant: name, ns: "out", bytes: limits.out });
   const id = (await own.call("namespaceState", { ns: "out" })).response.state.id.toHex();
-  const hasLimits = ({ node }: TestNode): boolean => Bun.deepEquals(node.limits.of(name), owner.node.limits.of(name));
+  const hasLimits = ({ node }: TestNode): boolean => Bun.deepEquals(node.storage.limits.of(name), owner.node.storage.limits.of(name));
   await until(
-    () => nodes.every((node) => hasLimits(node) && node.node.member.tenants.isLive(name, "out", id)),
+    () => nodes.every((node) => hasLimits(node) && node.node.storage.member.tenants.isLive(name, "out", id)),
     "all nodes to know the tenant",
   );
-  await until(() => ["default", "out", "secret"].every((ns) => replica.node.member.tenants.follows(name, ns)), "the replica to follow");
+  await until(
+    () => ["default", "out", "secret"].every((ns) => replica.node.storage.member.tenants.follows(name, ns)),
+    "the replica to follow",
+  );
   const namespaces = [{ ns: "out", id, isWritable: true, snapshot: null }];
   const tls = { ca: file.ca.cert, ...(await issueGrant(file.ca, { cluster: "test", tenant: name, label: "", namespaces }, 3_600_000)) };
   const sessionId = randomSessionId();
@@ -116,7 +119,7 @@ test("[GRANT-1] every node serves the chunks of a grant's namespace and no other
   await own.call("namespaceCreate", { name: "out" });
   await refer(own, "out", ...ids);
   const { id } = (await own.call("namespaceState", { ns: "out" })).response.state;
-  await until(() => nodes.every(({ node }) => node.member.tenants.isLive(name, "out", id.toHex())), "all nodes to know");
+  await until(() => nodes.every(({ node }) => node.storage.member.tenants.isLive(name, "out", id.toHex())), "all nodes to know");
   for (const node of [replica, ...others]) {
     const again = await at(node);
     expect([await get(again, ids[0] as Uint8Array), await codeOf(put(again, newId()))]).toEqual(["not_found", "not_found"]);
@@ -127,10 +130,10 @@ test("[GRANT-1] a replica that is behind asks the owner, and a node that gets no
   const { own, owner, replica, others, at } = await project();
   const [known, unknown] = [newId(), newId()];
   for (const id of [known, unknown]) await put(own, id);
-  using _behind = spyOn(replica.node.member.tenants, "follows").mockReturnValue(false);
+  using _behind = spyOn(replica.node.storage.member.tenants, "follows").mockReturnValue(false);
   await refer(own, "out", known, unknown);
   for (const node of [replica, others[0]]) expect(await get(await at(node), known)).toBe("done");
-  using _silent = spyOn(owner.node.member.routing, "serves").mockReturnValue(false);
+  using _silent = spyOn(owner.node.storage.member.routing, "serves").mockReturnValue(false);
   for (const node of [replica, others[0]]) {
     const server = await at(node);
     expect([await get(server, unknown), await codeOf(put(server, newId()))]).toEqual(["not_found", "not_found"]);

@@ -192,9 +192,9 @@ describe("a certificate that names no tenant of this cluster", () => {
     const ca = { cert: readFileSync(join(pki, "ca.crt"), "utf8"), key: readFileSync(join(pki, "ca.key"), "utf8") };
     const issued =
       kind === "a node"
-        ? await issueNode(ca, node.node.cluster, "tenant/victim", ["localhost"], 1)
+        ? await issueNode(ca, node.node.storage.cluster, "tenant/victim", ["localhost"], 1)
         : kind === "no tenant name"
-          ? await issueTenant(ca, node.node.cluster, "victim/..", 1)
+          ? await issueTenant(ca, node.node.storage.cluster, "victim/..", 1)
           : await issueTenant(ca, "elsewhere", "victim", 1);
     const raw = await RawClient.connect(node, { ca: ca.cert, ...issued });
     const hello = {
@@ -217,8 +217,8 @@ describe("a certificate that names no tenant of this cluster", () => {
   });
 
   test("another CA's certificate for the same tenant gets no connection", async () => {
-    const ca = await makeCa(node.node.cluster);
-    const forged = await issueTenant(ca, node.node.cluster, "victim", 1);
+    const ca = await makeCa(node.node.storage.cluster);
+    const forged = await issueTenant(ca, node.node.storage.cluster, "victim", 1);
     const { ca: realCa } = await node.identity("victim");
     const client = RawClient.connect(node, { ca: realCa, ...forged }).then(async (raw) => {
       // In TLS 1.3, the client finishes its handshake before the server has verified the certificate.

@@ -33,9 +33,9 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
     },
     chunkServers: () => ({ response: { servers: services.member.nodes.chunkServers } }),
     discover: () => {
-      const { rdma, member, cluster } = services;
+      const { member, cluster } = services;
       const members = member.nodes.members(connection.tenant.name);
-      return { response: { fabrics: [...(rdma?.offers ?? [])], cluster, members, ttlMs: DISCOVER_TTL_MS } };
+      return { response: { fabrics: [...(services.rdma()?.offers ?? [])], cluster, members, ttlMs: DISCOVER_TTL_MS } };
     },
   };
 }

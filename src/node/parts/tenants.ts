@@ -1,0 +1,62 @@
+/** The tenants that a node serves, with their sessions and cache policies. */
+
+import { rmSync } from "node:fs";
+import type { Logger } from "#common/log.ts";
+import { SESSION_TIMEOUT_MS } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import { Sessions } from "#node/coherence/sessions/sessions.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { NodeStorage, StorageNodeOptions } from "#node/node-storage.ts";
+import { PolicyStore } from "#node/tenant/policy/policy-store.ts";
+import { TenantRegistry } from "#node/tenant/tenant-registry.ts";
+
+export class TenantsPart {
+  readonly registry: TenantRegistry;
+  readonly policy: PolicyStore;
+  readonly sessions: Sessions;
+  readonly #storage: NodeStorage;
+  readonly #logger: Logger;
+  readonly #endLimitsWatch: () => void;
+
+  constructor({ logger, sessionTimeoutMs = SESSION_TIMEOUT_MS }: StorageNodeOptions, storage: NodeStorage) {
+    const { directory, member, engine, chunks, tenants, limits, reserve } = storage;
+    this.#storage = storage;
+    this.#logger = logger;
+    this.#endLimitsWatch = limits.watch(() => {
+      for (const tenant of tenants.values()) void tenant.limitsChanged();
+    });
+    this.registry = new TenantRegistry(tenants, { engine, chunks, ledgers: member.ledgers, limits, reserve, member, logger });
+    this.policy = new PolicyStore(directory.policy, logger);
+    this.sessions = new Sessions(member.sessions, tenants, (name) => member.routing.serves(name), logger, sessionTimeoutMs);
+  }
+
+  async start(): Promise<void> {
+    const { directory, isRestored } = this.#storage;
+    this.sessions.load();
+    if (isRestored) await this.#adoptAll();
+    rmSync(directory.restored, { force: true });
+  }
+
+  /** A restored backup has deleted open files of sessions that no longer exist. */
+  async #adoptAll(): Promise<void> {
+    for (const tenant of this.registry.byName.values()) {
+      for (const { name, shard } of tenant.namespaces()) await unlessCorrupt(() => this.sessions.adopt(tenant.name, name, shard));
+    }
+  }
+
+  introduced(session: Session, about: RequestOf<"introduce">): void {
+    Object.assign(session.about, about);
+    const { address, version, host, kind, namespaces } = session.about;
+    this.#logger.info(
+      { tenant: session.tenant, session: session.id.toHex(), remoteAddress: address, host, kind, namespaces, clientVersion: version },
+      "client connected",
+    );
+  }
+
+  stop(): void {
+    this.sessions.close();
+    this.#endLimitsWatch();
+    for (const tenant of this.registry.byName.values()) tenant.close();
+  }
+}
