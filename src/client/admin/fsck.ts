@@ -34,16 +34,16 @@ const KINDS_IN_SNAPSHOTS: readonly FindingKind[] = ["damaged", "chunk"];
 
 export interface CheckJob {
   readonly dataAddresses: readonly Address[];
-  /** The KEK is overwritten. */
+  /** The credentials, whose KEK is overwritten. */
   readonly credentials: Credentials;
   readonly log: Logger;
-  /** By original name, or as the address of a snapshot. null: all. */
+  /** The namespaces to check, each by original name or as the address of a snapshot. null: all. */
   readonly namespaces: readonly string[] | null;
   /** Report only problems at or below this inode. null: all. */
   readonly top: number | null;
-  /** Also read all file content. */
+  /** Whether to also read all file content. */
   readonly withData: boolean;
-  /** Also check the snapshots of each live namespace. */
+  /** Whether to also check the snapshots of each live namespace. */
   readonly withSnapshots: boolean;
   readonly repairs: boolean;
   /** Creates `lost+found` at the root of a namespace, unless it exists. */
@@ -62,11 +62,11 @@ export interface CheckProgress {
 
 export interface Problem {
   readonly namespace: string;
-  /** Its name, if the problem is in a snapshot of a live namespace. */
+  /** The snapshot's name, if the problem is in a snapshot of a live namespace. */
   readonly snapshot?: string;
   readonly kind: FindingKind;
   readonly inode: number;
-  /** Bytes as latin1. null: unknown. */
+  /** The path of the affected file, with its bytes as latin1, or null if it is unknown. */
   readonly path: Name | null;
   readonly what: string;
   readonly isRepaired: boolean;

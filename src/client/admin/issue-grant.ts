@@ -13,12 +13,12 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { listVerified } from "./namespace-table.ts";
 import { prepareGrant } from "./prepare-grant.ts";
 
-/** By its current name. `snapshot` is a name, or empty for the live namespace. */
+/** A namespace to grant, by its current name. `snapshot` is a name, or empty for the live namespace. */
 export type WantedNamespace = GrantRecord["namespaces"][number];
 
 export interface WantedGrant {
   readonly namespaces: readonly WantedNamespace[];
-  /** Empty, or like LABEL_PATTERN. */
+  /** The grant's label, which is empty or matches LABEL_PATTERN. */
   readonly label: string;
   /** A grant ends earlier if its issuer does. */
   readonly lifetimeMs: number;
@@ -42,7 +42,7 @@ export async function issueGrant(node: NodeClient, credentials: Credentials, wan
   return { file: grantFile({ ...credentials, cert: response.certificate, key }, keys), grant: response.grant };
 }
 
-/** The same with the CA's key. The caller must record the grant before it hands out the file. @throws as issueGrant */
+/** Issues a grant that is signed with the CA's key. The caller must record the grant before it hands out the file. @throws as issueGrant */
 export async function signGrant(node: NodeClient, credentials: Credentials, wanted: WantedGrant, ca: Signer): Promise<IssuedGrant> {
   const entries = await findNamespaces(node, credentials, wanted.namespaces);
   const namespaces = await Promise.all(

@@ -2,16 +2,16 @@
 import { z } from "zod";
 import { openEnum } from "./open-enum.ts";
 
-/** "mount": the mount itself, as with a slow cache disk. */
+/** The cause of a call's wait. "mount": the mount itself, as with a slow cache disk. */
 export type Obstacle = "lock" | "recall" | "node" | "store" | "space" | "mount";
 
 const blockedCallSchema = z.object({
   pid: z.number(),
-  /** null: the process is not visible. */
+  /** The calling process's command, or null if the process is not visible. */
   command: z.string().nullable(),
   operation: z.string(),
   ino: z.number(),
-  /** Below the mountpoint. null: it is not in memory, or the user may not list its directories. */
+  /** The file's path below the mountpoint. null: it is not in memory, or the user may not list its directories. */
   path: z.string().nullable(),
   seconds: z.number(),
   waitsFor: openEnum<Obstacle>(),
@@ -24,7 +24,7 @@ export type BlockedCall = z.infer<typeof blockedCallSchema>;
 
 /** Mounts before 0.8.0 report neither field. */
 export const blockedCallsSchema = z.object({
-  /** The longest waits first. */
+  /** The waiting calls, with the longest waits first. */
   waitingCalls: z.array(blockedCallSchema).optional(),
   omittedCalls: z.number().optional(),
 });

@@ -119,7 +119,7 @@ export class ControlUnsupported extends ControlError {
 
 export interface StageControlOptions {
   readonly signal: AbortSignal;
-  /** Staging fails if it takes longer. */
+  /** Staging fails if it takes longer than this. */
   readonly timeoutMs?: number;
   readonly onProgress: (progress: StageProgress) => void;
 }
@@ -164,7 +164,7 @@ export interface ControlTarget {
   /** The snapshot option. */
   readonly snapshot?: string | null;
   readonly namespaces?: PoolStatus["namespaces"];
-  /** Takes microseconds. */
+  /** Returns the statistics. Takes microseconds. */
   stats(): CacheStats;
   /** Empties and zeroizes both tiers, including staged data. */
   wipe(): Promise<WipeReport>;
@@ -172,7 +172,7 @@ export interface ControlTarget {
   yieldSpace(bytes: number): Promise<Yielded>;
   /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
   staging(): StagingControl;
-  /** Absent: this is a staging daemon, on which nothing is mounted. */
+  /** The mount's reports. Absent: this is a staging daemon, on which nothing is mounted. */
   readonly mount?: MountView;
   /** Sends the pool's lock to this socket in the pool's directory, and exits. Absent for a mount. */
   readonly handOver?: (socketName: string) => Promise<void>;
@@ -182,7 +182,7 @@ export interface ControlTarget {
   readonly end?: () => void;
   /** The mount's options. Absent for a staging daemon. */
   readonly settings?: MountSettings;
-  /** Absent for a staging daemon. */
+  /** Returns the mount's report on itself. Absent for a staging daemon. */
   readonly report?: () => Promise<MountReport>;
   /** Handles one step of a live upgrade. @throws ControlError */
   readonly succeed?: (request: unknown) => Promise<object>;

@@ -7,7 +7,7 @@ import { z } from "zod";
 import { runtimeEntrySchema } from "#common/process/lifecycle/runtime-file.ts";
 import { blockedCallsSchema } from "./blocked-calls.ts";
 
-/** Every file has it, and none lists it. */
+/** The extended attribute with the report. Every file has it, and none lists it. */
 export const REPORT_XATTR = "system.kiseki.report";
 
 export const mountReportSchema = blockedCallsSchema.extend({
@@ -21,7 +21,7 @@ export const mountReportSchema = blockedCallsSchema.extend({
   loss: z.string().nullable(),
   /** Whether the mount has unflushed data, once the node refuses its credentials. null: the node does not. */
   lockout: z.enum(["flushed", "unflushed"]).nullable(),
-  /** Only for the mount's user and root. */
+  /** The mount's runtime entry, or null unless the mount's user or root asks. */
   entry: runtimeEntrySchema.nullable(),
 });
 export type MountReport = z.infer<typeof mountReportSchema>;

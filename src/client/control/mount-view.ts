@@ -15,7 +15,7 @@ const count = z.number().nonnegative();
 
 const operationSchema = z.object({
   latency: z.object({ counts: z.array(count), count, sumSeconds: count }),
-  /** By errno or node error code. Many are normal, such as ENOENT. */
+  /** Error counts, by errno or node error code. Many are normal, such as ENOENT. */
   errors: z.record(z.string(), count),
   bytes: count,
 });
@@ -43,7 +43,7 @@ export const mountActivitySchema = z.object({
     repeated: count,
   }),
   process: z.object({ cpuSeconds: count, residentBytes: count }),
-  /** Written by applications and not yet on the node. */
+  /** The data that applications have written and that is not yet on the node. */
   dirty: z.object({ bytes: count, files: count }),
   /** Acknowledged changes that could not be applied: see client/fs/journal/losses.ts. */
   losses: z
@@ -52,7 +52,7 @@ export const mountActivitySchema = z.object({
   /** Why the node does not accept acknowledged changes that the mount still holds; null: it does. */
   stall: z.string().nullable().default(null),
   inodes: count,
-  /** Of these, those under a lease. */
+  /** The number of cached inodes that are under a lease. */
   leases: count.default(0),
   openFiles: count,
 });
@@ -65,9 +65,9 @@ export type ProfileRow = z.infer<typeof profileRowSchema>;
 export const profileSchema = blockedCallsSchema.extend({
   seconds: count,
   operations: z.array(profileRowSchema.extend({ operation: z.string() })),
-  /** `command`: null if the process has exited or is not visible. */
+  /** The requests of each process. `command`: null if the process has exited or is not visible. */
   processes: z.array(profileRowSchema.extend({ pid: count, command: z.string().nullable() })),
-  /** `path`: below the mountpoint; null where it is not in memory. */
+  /** The requests for each file. `path` is below the mountpoint, or null where it is not in memory. */
   files: z.array(profileRowSchema.extend({ ino: count, path: z.string().nullable() })),
 });
 export type Profile = z.infer<typeof profileSchema>;
@@ -79,20 +79,20 @@ export const fileInfoSchema = z.object({
   ino: count,
   namespace: z.string(),
   inode: count,
-  /** 128 random bits, never reused. */
+  /** The file id: 128 random bits, never reused. */
   fileId: z.string(),
   type: openEnum<"file" | "folder" | "symlink" | "other">(),
-  /** As a decimal: it may be beyond 2^53. */
+  /** The file's size as a decimal string, because it may be beyond 2^53. */
   size: z.string(),
   /** Names in a directory. */
   entries: count.nullable(),
-  /** Of the file's bytes, those that are not holes. */
+  /** The file's bytes that are not holes. */
   allocatedBytes: count,
   /** Counts of 64 MiB region records, of contiguous runs within a chunk, and of distinct chunks. */
   regions: count,
   fragments: count,
   chunks: count,
-  /** The plaintext size of these chunks. */
+  /** The plaintext size of the file's distinct chunks. */
   chunkBytes: count,
   /** Bytes stored in the file's records instead of chunks. */
   inlineBytes: count,
@@ -131,7 +131,7 @@ export const quotaSchema = z.object({
         bytes: limitSchema.nullable(),
         inodes: limitSchema,
         snapshots: snapshotsSchema,
-        /** Of a Kubernetes volume: `snapshots` is no part of `bytes`. */
+        /** Whether `snapshots` is no part of `bytes`, as for a Kubernetes volume. */
         excludesSnapshots: z.boolean().optional(),
       }),
     )
@@ -141,7 +141,7 @@ export type Quota = z.infer<typeof quotaSchema>;
 
 /** The source of the reports above. */
 export interface MountView {
-  /** Takes microseconds. */
+  /** Returns the mount's activity. Takes microseconds. */
   activity(): MountActivity;
   /** Traces all requests for `ms`. */
   profile(ms: number): Promise<Profile>;

@@ -109,7 +109,7 @@ export function serveMetrics(
 type Handler = (request: Request, server: Server<undefined>) => Response | Promise<Response>;
 
 function routesOf(target: ControlTarget, describe: ControlServerOptions["describe"]): Record<string, { GET: Handler } | { POST: Handler }> {
-  /** For work that may take minutes. */
+  /** Disables the idle timeout, for work that may take minutes. */
   const withoutTimeout =
     (handler: Handler): Handler =>
     (request, server) => {
@@ -216,7 +216,7 @@ async function release(target: ControlTarget, request: z.infer<typeof releaseReq
     }
   }
   const ends = "all" in request && target.end !== undefined;
-  // After the response is sent.
+  // The daemon ends after the response is sent.
   if (ends) setTimeout(() => target.end?.(), 0);
   if (failures.length > 0) throw failures[0];
   return { released: paths, bytes, ends };

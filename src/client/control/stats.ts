@@ -31,14 +31,14 @@ export const cacheStatsSchema = z.object({
   mountpoint: z.string().nullable(),
   tenant: z.string(),
   startedAt: z.string(),
-  /** null: nothing is kept on disk (bypass). `encrypted` is absent, and means false, before release 0.6.0. */
+  /** The pool of the disk cache. null: nothing is kept on disk (bypass). `encrypted` is absent, and means false, before release 0.6.0. */
   pool: z.object({ id: z.string(), path: z.string(), encrypted: z.boolean().optional() }).nullable(),
   mode: openEnum<"pinned" | "organic" | "bypass">(),
   /** The effective policy, by the names that `kiseki policy` uses. */
   policy: z.record(z.string(), z.unknown()),
   /**
-   * In blocks of 64 KiB. l1Hits counts reads served from memory. l2Hits, misses and bypasses count blocks fetched from the disk or a node,
-   * including read-ahead. A block that two readers wait for counts once.
+   * Read counts, in blocks of 64 KiB. l1Hits counts reads served from memory. l2Hits, misses and bypasses count blocks fetched from the
+   * disk or a node, including read-ahead. A block that two readers wait for counts once.
    */
   reads: z.object({ l1Hits: count, l2Hits: count, misses: count, bypasses: count }),
   latency: z.object({ l1: latencySchema, l2: latencySchema, canonical: latencySchema }),
@@ -46,12 +46,12 @@ export const cacheStatsSchema = z.object({
   l2: z
     .object({
       maxBytes: count,
-      /** Of chunks and images, on the disk. */
+      /** The bytes of chunks and images on the disk. */
       bytes: count,
       pinnedBytes: count,
-      /** Chunks. */
+      /** The number of chunks. */
       entries: count,
-      /** Blocks of 64 KiB. */
+      /** Inserted blocks of 64 KiB. */
       insertions: count,
       /** Blocks that are still to be written. Earlier releases do not report them. */
       queued: count.default(0),
@@ -60,14 +60,14 @@ export const cacheStatsSchema = z.object({
       /** Blocks that were not inserted, because the cache was full of pinned or more valuable data. */
       refused: count,
       evictions: count,
-      /** By kind: "crc", "short", "io", "no_space", ... */
+      /** Fault counts, by kind: "crc", "short", "io", "no_space", ... */
       faults: z.record(z.string(), count),
       /** Why the disk is out of use. null: it is in use. */
       outOfUse: z.string().nullable(),
     })
     .nullable(),
   datasets: z.array(stagedDatasetSchema),
-  /** By reason: "request", "disconnect", "key_revoked". */
+  /** Wipe counts, by reason: "request", "disconnect", "key_revoked". */
   wipes: z.record(z.string(), count),
   node: z.object({
     /** Invalid responses: mismatched with their request, or with inconsistent records. */
@@ -102,13 +102,13 @@ export const cacheStatsSchema = z.object({
     fallbacks: count,
     /** TLS transfers served by a chunk server other than the owner's process. */
     otherNodes: count,
-    /** Transfers that such a server could not serve, and that went elsewhere. */
+    /** Transfers that a chunk server other than the owner's process could not serve, and that went elsewhere. */
     detours: count,
   }),
 });
 export type CacheStats = z.infer<typeof cacheStatsSchema>;
 
-/** As a process of any release reports them: the first release has none of these sections, and a later one may have more. */
+/** The statistics as a process of any release reports them: the first release has none of these sections, and a later one may have more. */
 export const reportedStatsSchema = cacheStatsSchema.partial({ node: true, exclusive: true, transport: true }).loose();
 export type ReportedStats = z.infer<typeof reportedStatsSchema>;
 

@@ -23,8 +23,8 @@ const IOCTL_BASE = 0xc000_b900 + FRAME_BYTES * 0x1_0000;
 export const CommandIoctl = { SEND: IOCTL_BASE + 0x6b, FETCH: IOCTL_BASE + 0x6c } as const;
 
 /**
- * Set to a job's id; nothing is stored. For a name in `system`, the kernel checks that the mount is writable, and no permission of the
- * directory (xattr_permission() in fs/xattr.c).
+ * An extended attribute that is set to a job's id; nothing is stored. For a name in `system`, the kernel checks that the mount is writable,
+ * and no permission of the directory (xattr_permission() in fs/xattr.c).
  */
 export const WRITE_PROOF_XATTR = "system.kiseki.write_proof";
 
@@ -50,7 +50,7 @@ export const userCommandSchema = z.discriminatedUnion("command", [
 ]);
 export type UserCommand = z.infer<typeof userCommandSchema>;
 
-/** In entries of the trash, or in bytes that a compaction copies. `total` is null while the trash is being read. */
+/** A command's progress, in entries of the trash, or in bytes that a compaction copies. `total` is null while the trash is being read. */
 const progressSchema = z.object({ done: z.number(), total: z.number().nullable() });
 export type CommandProgress = z.infer<typeof progressSchema>;
 
@@ -69,7 +69,7 @@ export const subdirStateSchema = z.object({ isMoved: z.boolean() });
 /** The name of the errno with which one file has failed. */
 const failure = z.object({ code: z.string() });
 
-/** `isSparse`: it has chunks that are worth compacting. */
+/** `isSparse`: the file has chunks that are worth compacting. */
 export const physicalSizeSchema = z.object({ physicalBytes: z.number(), isSparse: z.boolean() }).or(failure);
 export type PhysicalSize = z.infer<typeof physicalSizeSchema>;
 
@@ -83,7 +83,7 @@ export const trashListSchema = z.array(
     bytes: z.number(),
     uid: z.number(),
     deletedMs: z.number(),
-    /** null: the entry does not state it. Absent before release 0.4.0. */
+    /** The entry's expiry, or null if the entry does not state it. Absent before release 0.4.0. */
     expiresMs: z.number().nullish(),
   }),
 );

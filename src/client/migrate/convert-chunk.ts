@@ -9,7 +9,10 @@ import { migratedChunkId } from "#common/protocol/model/migration.ts";
 import { format1BlockOpener } from "./format1/chunks.ts";
 import type { MigrationSession } from "./migration-session.ts";
 
-/** stored: the copy was written now. found: an earlier file or run has written it. lost: the node has neither the chunk nor a copy. */
+/**
+ * The outcome of a chunk's conversion. stored: the copy was written now. found: an earlier file or run has written it. lost: the node has
+ * neither the chunk nor a copy.
+ */
 export type ChunkOutcome = "stored" | "found" | "lost";
 
 /**

@@ -19,7 +19,7 @@ import { type NamespaceRecords, RECORDS_PER_COMMIT, type Replacement } from "./n
 
 /** A batch is committed once its chunks reach this size. With the last region, it bounds the extra disk space. */
 const BATCH_CHUNK_BYTES = 32 * MIB;
-/** Overlaps the node's fsyncs with encryption. Each takes up to 4 MiB of memory. */
+/** Concurrent chunks overlap the node's fsyncs with encryption. Each takes up to 4 MiB of memory. */
 const CHUNKS_IN_FLIGHT = 8;
 /** The generation of every converted region. It is the same in every run, so attributes match regions that an earlier run converted. */
 const GENERATION = 1;
@@ -43,7 +43,7 @@ interface OpenInode {
 class Batch {
   readonly records: Replacement[] = [];
   readonly regions: (KeyedRecord & { readonly map: StoredMap })[] = [];
-  /** By ChunkSource.key, each with one inode that uses it. */
+  /** The batch's chunks, by ChunkSource.key, each with one inode that uses it. */
   readonly chunks = new Map<string, { readonly ref: ChunkRef; readonly ino: number }>();
   #recordBytes = 0;
   #chunkBytes = 0;
@@ -151,7 +151,7 @@ export class InodePass {
     const { records, regions, chunks } = this.#batch;
     this.#batch = new Batch();
     const { session } = this.#records.context;
-    // First, so that a resumed migration also needs space for only one batch.
+    // This comes first, so that a resumed migration also needs space for only one batch.
     if (chunks.size > 0) await session.releaseLeftovers(() => this.#events.onPaused());
     const lost = await this.#convertChunks(chunks);
     const converted = regions.map(({ map, ...item }): Replacement => {

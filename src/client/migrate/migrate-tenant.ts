@@ -25,11 +25,11 @@ export interface MigrationProgress {
   inodesTotal: number;
   /** The tenant's stored bytes when the run began. */
   bytesTotal: number;
-  /** Processed so far, including those that an earlier run converted. */
+  /** The inodes processed so far, including those that an earlier run converted. */
   inodes: number;
   names: number;
   bytesPassed: number;
-  /** Re-encrypted by this run. */
+  /** The chunks that this run has re-encrypted. */
   chunks: number;
   bytes: number;
 }
@@ -37,11 +37,14 @@ export interface MigrationProgress {
 export interface MigrationJob extends Pick<MigrationContext, "stop" | "onCorrupt"> {
   readonly node: NodeClient;
   readonly kek: Uint8Array;
-  /** `isPaused`: the migration waits for a backup of the node. */
+  /** Receives the progress. `isPaused`: the migration waits for a backup of the node. */
   readonly onProgress: (progress: Readonly<MigrationProgress>, isPaused: boolean) => void;
 }
 
-/** null: the tenant needs no migration. @throws NodeError, TransportError, IntegrityError, and what `onCorrupt` throws */
+/**
+ * Converts a tenant. Returns null if it needs no migration.
+ * @throws NodeError, TransportError, IntegrityError, and what `onCorrupt` throws
+ */
 export async function migrateTenant(job: MigrationJob): Promise<MigrationProgress | null> {
   const session = new MigrationSession(job.node, job.stop);
   if (!(await session.begin())) return null;

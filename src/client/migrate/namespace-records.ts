@@ -49,7 +49,10 @@ export class NamespaceRecords {
     this.#fileIds = new HmacSha256(context.ring.epoch(FIRST_EPOCH).derive(Buffer.from(`${FILE_ID_LABEL}\0${name}`)));
   }
 
-  /** Derived from the inode number, which format 1 never reused. An inode and its names get the same id in any order and in any run. */
+  /**
+   * An inode's file id. It is derived from the inode number, which format 1 never reused. An inode and its names get the same id in any
+   * order and in any run.
+   */
   fileId(ino: number): FileId {
     return ino === ROOT_INO ? this.#keys.rootFileId : byteText(this.#fileIds.digestShared(inodePrefix(ino)), 0, FILE_ID_BYTES);
   }

@@ -13,7 +13,7 @@ const END_AT = 4;
 
 /** Offsets in a slot. The first slot is the header. */
 const At = { flags: 0, ownerLength: 1, namespace: 2, pid: 4, start: 8, end: 16, number: 24, handle: 30, owner: 36 } as const;
-/** 4 MiB hold 74,897: more than LOCKS_PER_SESSION_MAX and LOCK_FILES_MAX together. The kernel's owners take 15 of the 20 bytes. */
+/** 4 MiB hold 74,897 slots: more than LOCKS_PER_SESSION_MAX and LOCK_FILES_MAX together. The kernel's owners take 15 of the 20 bytes. */
 const SLOT_BYTES = 56;
 const NUMBER_BYTES = 6;
 const Flag = { DELEGATION: 1, FLOCK: 2, RANGE: 4, EXCLUSIVE: 8 } as const;
@@ -30,7 +30,7 @@ export class KeptLocks implements LockNotes {
   /** Locks without a slot, and one more during a rewrite. */
   #missing = 0;
 
-  /** `namespaces`: their names by index. */
+  /** `namespaces` returns the namespaces' names by index. */
   constructor(bytes: Buffer, namespaces: () => readonly string[]) {
     this.#bytes = bytes;
     this.#namespaces = namespaces;
@@ -100,7 +100,7 @@ export class KeptLocks implements LockNotes {
     this.#bytes.writeUInt32LE(this.#missing > 0 ? State.INCOMPLETE : State.SLOTS, 0);
   }
 
-  /** null: some locks are not noted. */
+  /** The noted locks, or null if some locks are not noted. */
   read(): NotedLocks[] | null {
     const bytes = this.#bytes;
     const state = bytes.readUInt32LE(0);

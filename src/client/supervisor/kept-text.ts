@@ -25,7 +25,7 @@ export class KeptText {
     return true;
   }
 
-  /** "": nothing was written. */
+  /** The stored text, or "" if nothing was written. */
   read(): string {
     const half = this.#bytes.readUInt32LE(0);
     const from = HEADER_BYTES + half * this.#half;

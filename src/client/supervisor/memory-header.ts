@@ -11,7 +11,7 @@ import { END, IS_OVER_AT, LISTENER_AT, PROCESS_AT } from "./descriptors.ts";
 /** The pid in 32 bits, then the start time in 48. */
 const PROCESS_BYTES = 10;
 const TICKS = { at: 4, bytes: 6 };
-/** Of one write, when the memory is overwritten. */
+/** The size of one write, when the memory is overwritten. */
 const ZEROS_BYTES = 1 << 20;
 
 export function headerWord(memory: number, at: number): number {

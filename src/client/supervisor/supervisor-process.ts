@@ -75,13 +75,13 @@ export class SupervisorProcess {
     return this.#mountpoint.startsWith("/dev/fd/");
   }
 
-  /** False: another supervisor has the mount, after `kiseki mount --resume`. */
+  /** Takes the supervisor's lock. Returns false if another supervisor has the mount, after `kiseki mount --resume`. */
   #lock(): boolean {
     try {
       this.#hasLock ||= lockAsSupervisor(this.#fds.memory) !== null;
       return this.#hasLock;
     } catch {
-      // Without /proc. Nobody can resume the mount then.
+      // The lock fails without /proc. Nobody can resume the mount then.
       return true;
     }
   }
@@ -154,7 +154,7 @@ export class SupervisorProcess {
     return this.#status;
   }
 
-  /** null: the spawn failed, for lack of memory or pids. */
+  /** Starts a mount process. Returns null if the spawn failed, for lack of memory or pids. */
   #start(): Bun.Subprocess | null {
     const { command, argv0 } = sameProgram();
     try {
@@ -180,7 +180,7 @@ export class SupervisorProcess {
     return performance.now() - since;
   }
 
-  /** `exitCode`: of the last process. */
+  /** Stops restarting the mount. `exitCode` is the exit code of its last process. */
   async #giveUp(exitCode: number | null): Promise<number> {
     const { createThreadLogger } = await import("#common/log.ts");
     createThreadLogger("info", await this.#logFile()).fatal(
@@ -193,7 +193,7 @@ export class SupervisorProcess {
     return 1;
   }
 
-  /** null: standard error, also if the memory is too corrupt to name the log. */
+  /** The mount's log file. null: standard error, also if the memory is too corrupt to name the log. */
   async #logFile(): Promise<string | null> {
     const { KeptMemory } = await import("./kept-memory.ts");
     try {
@@ -211,7 +211,7 @@ export class SupervisorProcess {
     const { last } = requests;
     const deadlineMs = performance.now() + RELEASE_MS;
     failQueuedRequests(this.#fds.device, deadlineMs);
-    // For kernels that cannot resend.
+    // Some kernels cannot resend the requests that were read, so fail those here.
     failReadRequests(this.#fds.device, requests.restore(), last);
     while (this.#blocked.some(isBlockedZombie) && performance.now() < deadlineMs) {
       failQueuedRequests(this.#fds.device, deadlineMs);
@@ -226,7 +226,7 @@ export async function untilEnded(pid: number): Promise<void> {
   await pollUntil(() => startTicks === null || startTicksOf(pid) !== startTicks, { everyMs: LOOK_MS });
 }
 
-/** For a child that this process has inherited through execve(2), and that Bun does not know. */
+/** Resolves at the death of a child that this process has inherited through execve(2), and that Bun does not know. */
 export async function untilChildDies(pid: number): Promise<void> {
   const startTicks = startTicksOf(pid);
   const exited = Promise.withResolvers<void>();

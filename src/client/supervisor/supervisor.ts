@@ -24,7 +24,7 @@ const END_POLL_MS = 2;
 
 export interface KeptMount {
   readonly mountpoint: string;
-  /** Of /dev/fuse. */
+  /** The descriptor of /dev/fuse. */
   readonly device: number;
   readonly kept: KeptMemory;
   /** Called with the pid of each new supervisor. */

@@ -53,7 +53,7 @@ export class Format1Records {
   readonly #ring: KeyRing;
   readonly #name: Buffer;
   readonly #info: Buffer;
-  /** By epoch: the key from which the inodes' keys are derived. */
+  /** The key of each epoch from which the inodes' keys are derived. */
   readonly #roots = new Map<number, HmacSha256>();
 
   constructor(ring: KeyRing, namespace: string) {
