@@ -7,7 +7,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
-/** Too large to be stored inline, so reading it needs its chunks. */
+/** Content that is too large to be stored inline, so reading it needs its chunks. */
 const CONTENT = randomBytes(200_000).toString("latin1");
 
 let node: TestNode;
@@ -120,7 +120,7 @@ test("[SHARE-17] the second attempt of a call by path finds its file, although t
   await replace();
   await freed();
   expect(await Promise.resolve(opener.fs.open(caller(), ino, OpenFlag.O_RDONLY)).catch(({ code }) => code)).toBe("ESTALE");
-  // Its fsync must not count against the time for which the lookup pins the file.
+  // This file's fsync must not count against the time for which the lookup pins the file.
   await deleter.put(ROOT, "new", "third");
   opener.fs.expectRetry(caller().pid);
   const found = (await opener.fs.lookup(ROOT, "f", caller().pid))?.ino ?? 0;
