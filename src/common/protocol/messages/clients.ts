@@ -4,13 +4,13 @@ import { MEMBERS_MAX } from "../limits.ts";
 import { address, inode, namespace, namespaceName, sessionId, shortText } from "./common.ts";
 import { clientInfo, hostName } from "./session.ts";
 
-/** A page of this many clients takes the node's thread for about a millisecond. */
+/** A page of this many clients takes the node's thread for about 2 ms. */
 export const CLIENTS_PAGE_MAX = 128;
 /** A session's load is itemized for the namespaces that it has used last. A grant cannot name more. */
 export const ITEMIZED_NAMESPACES_MAX = 64;
 /** The awaited locks that are listed for one session. The ranks of a job tend to wait for the same few. */
 export const LISTED_WAITS_MAX = 16;
-/** A report of this many sessions takes the owner's thread for about a millisecond. */
+/** A longer report is split, so that the owner serves other requests in between. */
 export const REPORTED_SESSIONS_MAX = 512;
 
 /** The bytes are file content, in chunks and in region records, as it is encrypted. */

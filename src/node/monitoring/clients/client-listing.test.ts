@@ -40,7 +40,7 @@ test("[LOAD-2] a node that does not respond is named, and no request is relayed 
   await expect(listing.page({ all: true, node: "elsewhere:1", after: 0 })).rejects.toThrow("not a live node");
   expect(peers.call).not.toHaveBeenCalled();
   const { clients, gaps } = await sampleClients(listing, true);
-  expect([clients.size, gaps]).toEqual([1, ["the clients of node b:9100 are missing: no response"]]);
+  expect([clients.size, gaps]).toEqual([1, ["the clients of node b:9100 are missing: it does not respond"]]);
 });
 
 test("[LOAD-2] rates cover the time between two samples, for each namespace and across a failover", async () => {

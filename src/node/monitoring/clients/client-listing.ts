@@ -1,7 +1,8 @@
 /** Lists the clients of this node, or of another, in pages. Other requests run between two pages, however many clients there are. */
+
+import { partitionPoint } from "#common/arrays.ts";
 import { SharedRuns } from "#common/async/shared-runs.ts";
 import { withTimeout } from "#common/async/timeout.ts";
-import { messageOf } from "#common/message-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { CLIENTS_PAGE_MAX } from "#common/protocol/messages/clients.ts";
 import type { ClientLoad, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
@@ -16,7 +17,7 @@ import type { TrafficReports } from "./traffic-reports.ts";
 const GATHER_WAIT_MS = 1_500;
 /** Connecting to a node that hangs takes longer than the dashboard's browser waits. */
 const RELAY_WAIT_MS = 3_000;
-/** A page ends early once its clients have this many namespaces, which keeps its time near a millisecond. */
+/** A page ends early once its clients have this many namespaces, which bounds its time. */
 const PAGE_NAMESPACES_MAX = 4 * CLIENTS_PAGE_MAX;
 
 interface ListingParts {
@@ -31,6 +32,8 @@ interface ListingParts {
 export class ClientListing implements ClientSource {
   readonly #parts: ListingParts;
   readonly #gathers = new SharedRuns<null, unknown>();
+  /** The sessions at the newest first page. Collecting them again for each page would take quadratic time. */
+  #listed: WeakRef<Session[]> | null = null;
 
   constructor(parts: ListingParts) {
     this.#parts = parts;
@@ -63,10 +66,10 @@ export class ClientListing implements ClientSource {
     if (!this.#otherNodes.includes(node)) throw new NodeError("not_found", "it is not a live node of this cluster");
     try {
       const relayed = this.#parts.member.peers.call(node, "clientPage", { all: true, node: "", after });
-      return await withTimeout(relayed, RELAY_WAIT_MS, () => Promise.reject(new Error("it does not respond")));
+      return await withTimeout(relayed, RELAY_WAIT_MS, () => Promise.reject(new Error("timeout")));
     } catch (error) {
       // The other node's own code, such as "shutting_down", would make the client leave this node.
-      throw new NodeError("not_found", messageOf(error));
+      throw new NodeError("not_found", error instanceof NodeError ? error.message : "it does not respond");
     }
   }
 
@@ -74,8 +77,11 @@ export class ClientListing implements ClientSource {
   pageOf(tenant: string | null, after: number): ResponseOf<"clientPage"> {
     const clients: ClientLoad[] = [];
     let namespaces = 0;
-    for (const session of this.#parts.sessions.all) {
-      if (session.ordinal <= after || session.about.kind === "command" || (tenant !== null && session.tenant !== tenant)) continue;
+    const all = (after === 0 ? null : this.#listed?.deref()) ?? this.#parts.sessions.all;
+    this.#listed = new WeakRef(all);
+    for (let at = partitionPoint(all.length, (index) => (all[index] as Session).ordinal <= after); at < all.length; at++) {
+      const session = all[at] as Session;
+      if (session.ended || session.about.kind === "command" || (tenant !== null && session.tenant !== tenant)) continue;
       const client = this.#describe(session);
       namespaces += client.parts.length + client.info.namespaces.length;
       if (clients.push(client) === CLIENTS_PAGE_MAX || namespaces >= PAGE_NAMESPACES_MAX) return { clients, next: session.ordinal };
