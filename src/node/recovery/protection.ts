@@ -17,7 +17,7 @@ export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directo
   readonly findings: Findings;
   readonly collector: GarbageCollector;
   readonly backupIntervalMs: number | undefined;
-  readonly member: Pick<Member, "problems">;
+  readonly member: Pick<Member, "keys" | "problems">;
 }
 
 export class Protection {
@@ -32,7 +32,13 @@ export class Protection {
     const requireComplete = (tenant: Tenant): Promise<void> => collector.requireComplete(tenant);
     const term = (): Promise<number | null> => safeguards.term();
     const objects = safeguards.records && new MetadataObjects(safeguards.records, readCluster(directory.pki).ca.key);
-    this.#backups = objects && new MetadataBackups({ ...options, objects, permit: safeguards, term, requireComplete, intervalMs });
+    const database: MetadataBackupsOptions["database"] = {
+      keys: (tenant) => options.member.keys.keysHere?.(tenant) ?? options.database.keys(tenant),
+      isShredded: (tenant) => options.database.isShredded(tenant),
+      shreddedTenants: options.database.shreddedTenants,
+    };
+    this.#backups =
+      objects && new MetadataBackups({ ...options, database, objects, permit: safeguards, term, requireComplete, intervalMs });
     if (this.#backups !== null && intervalMs > 0) collector.respectBackups(new EarlyBackups(this.#backups));
   }
 
