@@ -11,7 +11,7 @@ import { nodeCounters, nodePage } from "#node/monitoring/node-page.ts";
 import type { StorageNode } from "#node/storage-node.ts";
 import type { ServeOptions } from "./options.ts";
 
-/** null: --http is not given. @throws CommandError */
+/** The dashboard's address, or null if --http is not given. @throws CommandError */
 export function pageAddress({ http }: ServeOptions): Address | null {
   if (http === undefined) return null;
   const address = parseHttpAddress(http);

@@ -9,7 +9,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { GarbageCollector } from "./gc.ts";
 
-/** Every chunk is past it, however the disk rounds its time. */
+/** Every chunk is past this grace period, however the disk rounds its time. */
 const NO_GRACE_MS = -1_000;
 const SWEEP = { graceMs: NO_GRACE_MS, dryRun: false };
 const idOf = (n) => new Uint8Array(32).fill(n);

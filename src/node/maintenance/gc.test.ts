@@ -11,9 +11,9 @@ import { randomSessionId, TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { GarbageCollector, returningAtStart } from "./gc.ts";
 
-/** More than a crash is expected to leave behind. */
+/** These are more chunks than a crash is expected to leave behind. */
 const IDS = Array.from({ length: 20 }, (_, i) => new Uint8Array(32).fill(i));
-/** Every chunk is past it, however the disk rounds its time. */
+/** Every chunk is past this grace period, however the disk rounds its time. */
 const NO_GRACE_MS = -1_000;
 const SWEEP = { graceMs: NO_GRACE_MS, dryRun: false };
 const SILENT = { info: () => undefined, error: () => undefined };

@@ -22,7 +22,7 @@ export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directo
 
 export class Protection {
   readonly #options: ProtectionOptions;
-  /** null: the chunks are in the data directory. */
+  /** The metadata backups, or null if the chunks are in the data directory. */
   readonly #backups: MetadataBackups | null;
 
   /** The safeguards have admitted the node. */

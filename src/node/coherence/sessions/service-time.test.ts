@@ -7,7 +7,7 @@ import { TestNode } from "#node/testing/node.ts";
 
 const FILE = { ns: "default", ino: 7 };
 const RANGE = rangeAt(0, 100);
-/** More slow reads than the node runs for one connection. */
+/** These are more slow reads than the node runs for one connection. */
 const READS = 200;
 
 let node: TestNode;
@@ -30,7 +30,7 @@ async function recalledHolder() {
     (await holder.call("rangeClaim", { kind: "declare", files: [{ ...FILE, ranges: [RANGE] }] })).response.lost;
   await holder.call("rangeClaim", { kind: "declare", files: [] });
   expect(await lostFiles()).toEqual([]);
-  // It fails when the test ends.
+  // This call fails when the test ends.
   (await node.client("acme")).call("rangeFlush", { ...FILE, range: RANGE }).catch(() => undefined);
   await recalled.promise;
   return { holder, lostFiles };

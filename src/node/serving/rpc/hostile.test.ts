@@ -115,7 +115,7 @@ describe("another tenant", () => {
       expect(await attack(evil, "default", op)).toHaveProperty("response");
     }
     expect(await attack(evil, "default", "namespaceDelete")).toHaveProperty("response");
-    // It shreds only its own keys, and so locks itself out.
+    // The attacker shreds only its own keys, and so locks itself out.
     expect(await attack(evil, "default", "keyShred")).toMatchObject({ response: { keys: 1 } });
     expect(await attack(evil, "default", "bye")).toMatchObject({ code: "key_revoked" });
     await expectUnharmed();
