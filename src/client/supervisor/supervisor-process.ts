@@ -10,8 +10,9 @@ import { pollUntil } from "#common/async/poll.ts";
 import { ExitStatus } from "#common/process/failure.ts";
 import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
-import { ignoreJobSignals } from "#common/process/lifecycle/stop-signal.ts";
+import { REALTIME_SIGNALS, WARNING_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
 import { isBlockedZombie, isZombie, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
 import { signalParentsEnd } from "#ffi/libc/protect.ts";
 import { DEVICE_FD, END, IS_OVER_AT, KEPT_FD, LISTENER_AT } from "./descriptors.ts";
 import { discardMemory, headerWord, isOver, lockAsSupervisor, noteProcess } from "./memory-header.ts";
@@ -66,7 +67,8 @@ export class SupervisorProcess {
     process.on("SIGUSR2", () => {
       if (this.#isPassed) void this.#signalMount("SIGTERM");
     });
-    ignoreJobSignals();
+    ignoreSignals(REALTIME_SIGNALS);
+    for (const signal of WARNING_SIGNALS) process.on(signal, () => undefined);
     this.#lock();
   }
 

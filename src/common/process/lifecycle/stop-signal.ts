@@ -4,7 +4,7 @@ import { constants } from "node:os";
 import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
 
 /** The signals with which a scheduler may warn a job, and that mean nothing to a mount. */
-const WARNING_SIGNALS: readonly NodeJS.Signals[] = ["SIGQUIT", "SIGALRM", "SIGXCPU", "SIGVTALRM", "SIGPROF"];
+export const WARNING_SIGNALS: readonly NodeJS.Signals[] = ["SIGQUIT", "SIGALRM", "SIGXCPU", "SIGVTALRM", "SIGPROF"];
 /** The signals that terminals and schedulers send to a job, and that would end a process that does not handle them. */
 export const JOB_SIGNALS: readonly NodeJS.Signals[] = ["SIGHUP", "SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", ...WARNING_SIGNALS];
 /** SIGRTMIN and SIGRTMAX of glibc. */
