@@ -44,7 +44,7 @@ function restart(): void {
 
 beforeEach(async () => {
   node = await TestNode.start({ scrubBytesPerSecond: 0 });
-  // It would pause on a fake timer, and the node could not stop.
+  // Garbage collection would pause on a fake timer, and the node could not stop.
   await node.node.maintenance.collector.stop();
   tenant = await node.node.tenant("acme");
   errors = [];
