@@ -26,7 +26,7 @@ const OLD_KERNEL = { KISEKI_DEBUG_KERNEL: "6.8" };
 let node: TestNode;
 let original: string;
 
-const sh = (cwd: string, script: string): Promise<string> => runOk("bash", ["-ec", `cd "$0"; ${script}`, cwd]);
+const sh = (cwd: string, script: string): Promise<string> => runOk("bash", ["-ec", `cd "$0"; ${script}`, cwd], { timeoutMs: 600_000 });
 const both = (mount: TestMount, directory = "whole"): [string, string] => [join(original, directory), join(mount.path, directory)];
 const statsOf = (mount: TestMount) => controlOf(poolOf(mount)).stats();
 const filesOf = (mount: TestMount): string => join(poolOf(mount), "files", readdirSync(join(poolOf(mount), "files")).join());

@@ -22,6 +22,10 @@ test("[JOB-6] explicit sizes stay, and the warning names them", () => {
   });
 });
 
+test("[JOB-6] explicit reader threads count against the limit", () => {
+  expect(memoryBudget({ ...DEFAULTS, readerThreads: 16 }, 256 * MIB).warning).toMatch(/need 346M, .* lower reader_threads=16$/);
+});
+
 test("a limit that even the smallest sizes exceed gets a warning", () => {
   expect(memoryBudget(DEFAULTS, 64 * MIB).warning).toMatch(/need 166M, .* limit of 64M, .*; raise the limit$/);
 });

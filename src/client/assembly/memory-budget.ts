@@ -4,7 +4,7 @@
  */
 import { CLIENT_BYTES } from "#client/cache/pool/tmpfs.ts";
 import { defaultWorkerCount } from "#client/transfer/transfer-pool.ts";
-import type { ClientConfig } from "#common/config/mount-config.ts";
+import type { ClientConfig, MountConfig } from "#common/config/mount-config.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
 import type { Logger } from "#common/log.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
@@ -19,8 +19,10 @@ const ZERO_SCALE_BYTES = 128 * MIB;
 const SCALE_MIN = 1 / 16;
 /** The memory of each chunk worker after the first. */
 const WORKER_BYTES = 19 * MIB;
+/** The memory of each busy reader thread. The default number of them already follows the scale. */
+const READER_BYTES = 10 * MIB;
 
-type Sizes = Pick<ClientConfig, "cacheL1MaxBytes" | "hasDefaultL1" | "transferWorkers">;
+type Sizes = Pick<ClientConfig, "cacheL1MaxBytes" | "hasDefaultL1" | "transferWorkers"> & Partial<Pick<MountConfig, "readerThreads">>;
 
 export interface MemoryBudget {
   /** The factor for each default that takes memory, from 1/16 to 1. */
@@ -37,10 +39,12 @@ export function memoryBudget(asked: Sizes, limitBytes: number, workersForCores =
   const scaled = (count: number): number => Math.max(1, Math.floor(count * memoryScale));
   const cacheL1MaxBytes = asked.hasDefaultL1 === true ? scaled(asked.cacheL1MaxBytes / MIB) * MIB : asked.cacheL1MaxBytes;
   const transferWorkers = asked.transferWorkers ?? scaled(workersForCores);
-  const neededBytes = CLIENT_BYTES + cacheL1MaxBytes + (transferWorkers - 1) * WORKER_BYTES;
+  const readerThreads = asked.readerThreads ?? 0;
+  const neededBytes = CLIENT_BYTES + cacheL1MaxBytes + (transferWorkers - 1) * WORKER_BYTES + readerThreads * READER_BYTES;
   const explicit = [
     ...(asked.hasDefaultL1 === true ? [] : [`cache_l1_max=${formatSize(cacheL1MaxBytes)}`]),
     ...((asked.transferWorkers ?? 1) === 1 ? [] : [`transfer_workers=${transferWorkers}`]),
+    ...(readerThreads === 0 ? [] : [`reader_threads=${readerThreads}`]),
   ];
   const warning = neededBytes > limitBytes ? describeShortage(neededBytes, limitBytes, explicit) : null;
   return { memoryScale, cacheL1MaxBytes, transferWorkers, warning };
