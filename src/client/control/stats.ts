@@ -67,7 +67,7 @@ export const cacheStatsSchema = z.object({
     })
     .nullable(),
   datasets: z.array(stagedDatasetSchema),
-  /** Wipe counts, by reason: "request", "disconnect", "key_revoked". */
+  /** Wipe counts, by reason: "requested", "disconnected" or "revoked". */
   wipes: z.record(z.string(), count),
   node: z.object({
     /** Invalid responses: mismatched with their request, or with inconsistent records. */
