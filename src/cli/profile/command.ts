@@ -6,7 +6,7 @@ export function registerProfile(program: Command): void {
   program
     .command("profile")
     .description(
-      "Show a mount's busiest operations, processes and files, and the calls that wait. Profiling has no overhead while this command is not running.",
+      "Show a mount's busiest operations, processes and files. Also lists the calls that wait. Profiling has no overhead while this command is not running.",
     )
     .argument("<mountpoint>")
     .option("--interval <time>", "seconds to sample for each report, at most 8", "2")
