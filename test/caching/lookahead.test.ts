@@ -75,17 +75,21 @@ test("the lister has no FUSE device, and does not make the mount busy while it h
   const [lister] = listerProcesses(mount.path);
   const openFiles = () => Array.from(new Bun.Glob("*").scanSync({ cwd: `/proc/${lister}/fd`, onlyFiles: false }));
   const linkOf = (fd) => readlinkSync(`/proc/${lister}/fd/${fd}`);
+  const stopLister = async () => {
+    process.kill(lister, "SIGSTOP");
+    await until(() => /^State:\tT/m.test(readFileSync(`/proc/${lister}/status`, "utf8")), "the lister's stop");
+  };
+  // A running lister could close a descriptor between the listing and its readlink.
+  await stopLister();
   const idleFiles = openFiles();
   expect(idleFiles.map(linkOf)).not.toContain("/dev/fuse");
   // Lets it run in steps, to catch it at work.
   await until(async () => {
-    process.kill(lister, "SIGSTOP");
     await dropKernelCache(mount);
     await sizeOfFiles(directory, 0, 100);
     process.kill(lister, "SIGCONT");
     await Bun.sleep(5);
-    process.kill(lister, "SIGSTOP");
-    await until(() => /^State:\tT/m.test(readFileSync(`/proc/${lister}/status`, "utf8")), "the lister's stop");
+    await stopLister();
     return openFiles().length > idleFiles.length;
   }, "a lister at work");
   const unmounted = await run("umount", [mount.path]);

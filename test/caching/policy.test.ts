@@ -3,6 +3,7 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { wholeLines } from "../support/live-files.ts";
 import { cacheStats, untilStats } from "../support/mount/l2.ts";
 import { cacheDirOf, poolsIn, stage } from "../support/mount/staging.ts";
 
@@ -18,10 +19,8 @@ const setPolicy = (...words: string[]) => runOk(KISEKI, ["policy", "set", "--dat
 
 /** The log's lines with this word in their message. */
 const logged = (mount: TestMount, word: string): string[] =>
-  mount
-    .log()
-    .split("\n")
-    .flatMap((line) => (line === "" ? [] : [(JSON.parse(line) as { msg: string }).msg]))
+  wholeLines(mount.log())
+    .map((line) => (JSON.parse(line) as { msg: string }).msg)
     .filter((message) => message.includes(word));
 
 test("[POLICY-2] a policy change applies to new mounts, and running mounts are unaffected", async () => {

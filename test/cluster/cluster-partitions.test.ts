@@ -51,7 +51,8 @@ while not os.path.exists(stop):
     if n > 1: os.unlink(f"{here}/name-{n - 1}")
     names = sorted(name for name in os.listdir(there) if name.startswith("name-"))
     if names != [f"name-{n}"]: sys.exit(f"after {n} there is {names}")
-    with open(count, "w") as file: file.write(str(n))
+    with open(count + ".new", "w") as file: file.write(str(n))
+    os.rename(count + ".new", count)
     if os.path.exists(slow): time.sleep(${PAUSE_SECONDS})
 `;
 

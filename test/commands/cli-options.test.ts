@@ -4,6 +4,7 @@ import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { wholeLines } from "../support/live-files.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { failureText } from "../support/usage.ts";
 
@@ -134,7 +135,9 @@ test("a background mount returns, runs in its own session, and logs to a file of
   expect(Number(fields[3])).toBe(pid as number);
   expect(await runOk("readlink", [`/proc/${pid}/cwd`])).toBe("/\n");
   expect(statSync(logFile).mode & 0o777).toBe(0o600);
-  for (const line of readFileSync(logFile, "utf8").trim().split("\n")) expect(JSON.parse(line)).toHaveProperty("level");
+  const lines = wholeLines(readFileSync(logFile, "utf8"));
+  expect(lines).not.toBeEmpty();
+  for (const line of lines) expect(JSON.parse(line)).toHaveProperty("level");
   expect((await kiseki(["umount", path])).status).toBe(0);
   expect(mountProcesses(path)).toEqual([]);
 });

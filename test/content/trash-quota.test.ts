@@ -1,9 +1,9 @@
 /** The trash in a namespace that is at its quota. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, type TestMount, TestNode } from "../support/harness.ts";
+import { wholeLines } from "../support/live-files.ts";
 import { ALICE, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 
 const MIB = 1 << 20;
@@ -64,7 +64,7 @@ test("[TRASH-1, TRASH-9] a tree is deleted and restored, also in parts, without 
 test("[TRASH-6] a file for which the quota leaves no trash directory is deleted, and logged without its name", async () => {
   await using mount = await limitedMount("few", "--inodes", "2");
   const ino = Number(await runOkAs(ALICE, mount.path, "echo x > secret; stat -c %i secret; rm secret"));
-  const logged = (): string[] => readFileSync(mount.logFile, "utf8").match(/.*deleted without an entry in the trash.*/g) ?? [];
+  const logged = (): string[] => wholeLines(mount.log()).filter((line) => line.includes("deleted without an entry in the trash"));
   await until(() => logged().length > 0, "the log line");
   expect(logged().map((line) => JSON.parse(line))).toMatchObject([{ directory: 1, ino, reason: expect.stringContaining("2 inodes") }]);
   expect(logged().join()).not.toContain("secret");

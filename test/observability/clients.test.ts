@@ -4,6 +4,7 @@ import { hostname } from "node:os";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { wholeLines } from "../support/live-files.ts";
 
 /** For the first request of a new connection. */
 const TIMEOUT_MS = 30_000;
@@ -61,9 +62,7 @@ test("a tenant sees its own mounts and the CA's holder sees all; the log records
   await first.unmount();
   await second.unmount();
   await untilThere(0, ...own);
-  const lines = node
-    .log()
-    .split("\n")
+  const lines = wholeLines(node.log())
     .filter((line) => line.startsWith("{"))
     .map((line) => JSON.parse(line) as { msg: string; tenant?: string; remoteAddress?: string; host?: string });
   for (const msg of ["client connected", "session ended"]) {

@@ -1,9 +1,10 @@
 /** Recoveries that need several disks, or begin with an earlier release. */
 import { afterAll, expect, test } from "bun:test";
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp } from "../support/harness.ts";
+import { textOrEmpty } from "../support/live-files.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "./site.ts";
 
@@ -17,7 +18,7 @@ test("[BACKUP-9] if no disk has every tenant, a recovery names the missing ones,
   // The ranking by name puts these on different nodes.
   const tenants = [await a.credentials("t"), await a.credentials("v")];
   const sums = await Promise.all(tenants.map((credentials) => inMount(site.addr, credentials, `${writeFiles("f", 1)}; ${SUMS}`)));
-  await until(() => readFileSync(join(a.dataDir, "catalog.json"), "utf8").match(/"isWritten":true/g)?.length === 2, "the catalog");
+  await until(() => textOrEmpty(join(a.dataDir, "catalog.json")).match(/"isWritten":true/g)?.length === 2, "the catalog");
   expect(await site.recover("--from", b.dataDir)).toMatchObject(refused("is running; stop all nodes first"));
   await site.kill();
   await site.etcd.replace(null);

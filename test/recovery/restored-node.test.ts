@@ -8,6 +8,7 @@ import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { textOrEmpty } from "../support/live-files.ts";
 import { mountImage } from "../support/node/disk.ts";
 
 afterEach(cleanUp);
@@ -168,7 +169,7 @@ test("[TRUST-4] an adopted pool remembers the durable state", async () => {
   const tenant = join(mount.cacheDir, "t");
   await until(() => readdirSync(tenant).some((pool) => /^[0-9a-f]{32}$/.test(pool)));
   const pool = readdirSync(tenant).find((name) => /^[0-9a-f]{32}$/.test(name)) as string;
-  await until(async () => (await Bun.file(join(tenant, pool, "store.json")).text()).includes('"default"'));
+  await until(() => textOrEmpty(join(tenant, pool, "store.json")).includes('"default"'));
   await mount.kill();
   await node.stop();
   restore(node, backup);

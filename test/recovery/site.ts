@@ -8,6 +8,7 @@ import { untilHousekeeping } from "../cluster/housekeeping.ts";
 import { until } from "../support/deadline.ts";
 import { freePorts } from "../support/free-port.ts";
 import { KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { textOrEmpty } from "../support/live-files.ts";
 import type { RunResult } from "../support/run.ts";
 
 const ETCDCTL = { env: { ETCDCTL_API: "3" } };
@@ -177,7 +178,7 @@ export class Site {
       );
       const last = kvs.filter(({ key }) => /~head|latest$/.test(atob(key))).sort((a, b) => b.mod_revision - a.mod_revision)[0];
       const latest = last !== undefined && atob(last.key).endsWith("latest") ? atob(last.value) : null;
-      return latest !== null && files.every((file) => readFileSync(file, "utf8").includes(latest));
+      return latest !== null && files.every((file) => textOrEmpty(file).includes(latest));
     }, "the latest position to be recorded");
   }
 

@@ -8,6 +8,7 @@ import { sh, snapshot } from "../snapshots/support.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { wholeLines } from "../support/live-files.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 
@@ -32,9 +33,7 @@ function corruptRecords(node: TestNode, namespace: string): string[] {
 }
 
 function loggedAsCorrupt(node: TestNode): string[] {
-  return node
-    .log()
-    .split("\n")
+  return wholeLines(node.log())
     .filter((line) => line.includes("a metadata record fails its checksum"))
     .map((line) => JSON.parse(line))
     .map(({ tenant, namespace, record }) => `${tenant}/${namespace} ${record}`);

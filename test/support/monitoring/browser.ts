@@ -1,9 +1,10 @@
 // @needs chromium
 /** Debian's Chromium in headless mode, driven by the DevTools protocol (https://chromedevtools.github.io/devtools-protocol). */
 
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { DEADLINE_MS } from "../deadline.ts";
+import { textOrEmpty, wholeLines } from "../live-files.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 
 const POLL_MS = 100;
@@ -61,8 +62,8 @@ export class BrowserPage {
       if (child.exitCode !== null) throw new Error("chromium did not start");
       if (performance.now() > deadline) throw new Error("chromium did not start in time");
       await Bun.sleep(POLL_MS);
-      if (!existsSync(portFile)) continue;
-      const [port] = readFileSync(portFile, "utf8").split("\n");
+      const [port] = wholeLines(textOrEmpty(portFile));
+      if (port === undefined) continue;
       const targets = await fetch(`http://127.0.0.1:${port}/json`).then(
         (response) => response.json() as Promise<{ type: string; webSocketDebuggerUrl: string }[]>,
         () => [],
