@@ -2,9 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanEnvironment, cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { IS_LONG } from "../support/long.ts";
 
-const TRANSACTIONS = IS_LONG ? 300 : 60;
+const TRANSACTIONS = 300;
 const BLOB_BYTES = 3_000_000;
 const BUSY_MS = 30_000;
 

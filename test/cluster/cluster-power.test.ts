@@ -11,7 +11,7 @@ import { FailingDisk } from "../support/node/disk.ts";
 /** Three members preallocate 64 MB each for their logs. */
 const DISK = "512M";
 const WORK_MS = 2_000;
-const GO_ON_S = 5;
+const GO_ON_S = 8;
 const TIMEOUT_MS = 180_000;
 
 afterAll(cleanUp);

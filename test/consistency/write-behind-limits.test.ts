@@ -79,7 +79,7 @@ test("large files that are overwritten and deleted right after their close leave
   const tenant = "large";
   const mount = await TestMount.mount(node, { tenant });
   const churn = py`
-    for i in range(30):
+    for i in range(60):
         for mode in ("wb", "r+b"):
             with open(f"{os.getpid()}", mode) as file: file.write(os.urandom(100_000))
         os.unlink(f"{os.getpid()}")
@@ -110,13 +110,13 @@ test("a recall storm of 8 processes on each of two mounts in one directory compl
   const [one, other] = [await TestMount.mount(node, { tenant }), await TestMount.mount(node, { tenant })];
   await python(one, 'os.mkdir("d")');
   const work = (name: string) => py`
-    for i in range(10):
+    for i in range(20):
         with open(f"d/${name}-{i}.new", "x") as file: file.write("${name}")
         os.rename(f"d/${name}-{i}.new", f"d/${name}-{i}")
   `;
   await Promise.all(Array.from({ length: 16 }, (_, i) => python(i % 2 === 0 ? one : other, work(`p${i}`))));
   for (const mount of [one, other])
-    expect(await python(mount, 'print(sum(open(f"d/{name}").read() == name.split("-")[0] for name in os.listdir("d")))')).toBe("160\n");
+    expect(await python(mount, 'print(sum(open(f"d/{name}").read() == name.split("-")[0] for name in os.listdir("d")))')).toBe("320\n");
   // Mounts that wait for each other continue after ten seconds, and log this.
   for (const mount of [one, other]) expect(mount.log()).not.toContain("the kernel does not take notifications");
   const listing = python(

@@ -10,7 +10,6 @@ import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { Chance, howToRepeat, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { IS_LONG } from "../support/long.ts";
 import { py } from "../support/posix/posix.ts";
 
 /** The sets of processes that are killed together, in rotation. */
@@ -18,10 +17,24 @@ const VICTIMS = ["process supervisor", "process supervisor node", "process", "pr
 const KILLS = Number(process.env.KISEKI_TEST_PREFIX_KILLS ?? VICTIMS.length);
 const NODE_KILLS = 3;
 const KILL_AFTER_MIN_MS = 100;
-const KILL_AFTER_MAX_MS = IS_LONG ? 1_500 : 600;
+const KILL_AFTER_MAX_MS = 1_500;
+/**
+ * A busy writer's fsyncs send each batch long before its timer would. So in further rounds the writer ends, and the kill finds its last
+ * batch waiting for the timer, in flight to a frozen node, or applied.
+ */
+const BATCH_PHASES = ["waiting", "in flight", "applied"] as const;
+const BATCH_VICTIMS = ["process supervisor", "process", "process node", "node"];
+const ROUNDS = [
+  ...Array.from({ length: KILLS }, (_, kill) => ({ phase: "busy", victims: VICTIMS[kill % VICTIMS.length] ?? "" })),
+  ...BATCH_PHASES.flatMap((phase) => BATCH_VICTIMS.map((victims) => ({ phase, victims }))),
+];
+/** A history of this many files ends with six that are not synced, one of which needs a chunk. */
+const SHORT_HISTORY_FILES = 20;
+/** A frozen node stays so for longer than a batch's timer of a second. */
+const FROZEN_MS = 1_500;
 /** A batch is sent after a second, but the machine may be busy. */
 const SENT_BY_ITSELF_MS = 60_000;
-setDefaultTimeout(300_000 + KILLS * 20_000);
+setDefaultTimeout(300_000 + ROUNDS.length * 20_000);
 const POSIX_LAB = { PYTHONPATH: `${import.meta.dir}/../support/posix`, PYTHONDONTWRITEBYTECODE: "1" };
 
 let node: TestNode;
@@ -132,7 +145,7 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
   const chance = new Chance(SEED);
   const journals = tempDirectory("journals-");
   let mount = await TestMount.mount(node);
-  for (let kill = 0; kill < KILLS; kill++) {
+  for (const [kill, { phase, victims }] of ROUNDS.entries()) {
     const directory = `history-${kill}`;
     await python(mount.path, `os.mkdir("${directory}")`);
     const journal = join(journals, directory);
@@ -141,7 +154,7 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
       py`
         log = os.open("${journal}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         ${HISTORY.replaceAll("\n", "\n        ")}
-        for act, change in history(10**6):
+        for act, change in history(${phase === "busy" ? "10**6" : SHORT_HISTORY_FILES}):
             if os.path.exists("${journal}.stop"): break
             try: act()
             except OSError: sys.exit(1)
@@ -149,14 +162,20 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
       `,
     );
     await until(() => existsSync(journal));
-    await Bun.sleep(KILL_AFTER_MIN_MS + chance.below(KILL_AFTER_MAX_MS - KILL_AFTER_MIN_MS));
-    const victims = VICTIMS[kill % VICTIMS.length] ?? "";
+    if (phase === "busy") await Bun.sleep(KILL_AFTER_MIN_MS + chance.below(KILL_AFTER_MAX_MS - KILL_AFTER_MIN_MS));
+    else expect(await writer.exited).toBe(0);
+    if (phase === "applied") await allSent(mount);
+    if (phase === "in flight") {
+      node.freeze();
+      await Bun.sleep(FROZEN_MS);
+    }
     const isMountLost = victims.includes("process supervisor");
     if (victims.includes("node")) await node.kill();
     if (isMountLost) await mount.kill();
     else if (victims.includes("process")) process.kill(mount.pid, "SIGKILL");
     else if (victims.includes("supervisor")) process.kill(mount.supervisorPid, "SIGKILL");
     if (victims.includes("node")) await node.restart();
+    else if (phase === "in flight") node.resume();
     writeFileSync(`${journal}.stop`, "");
     const status = await writer.exited;
     if (!isMountLost) {
@@ -170,7 +189,7 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
       mount.path,
       py`
         ${HISTORY.replaceAll("\n", "\n        ")}
-        steps = get("${journal}").decode(); synced = ${isMountLost ? 'steps.rfind("S") + 1' : "len(steps)"}
+        steps = get("${journal}").decode(); synced = ${isMountLost && phase !== "applied" ? 'steps.rfind("S") + 1' : "len(steps)"}
         tree, there, fits = {}, None, False
         try: os.chdir("${directory}"); there = found()
         except FileNotFoundError: there = {}
@@ -181,7 +200,7 @@ test("[WRITE-3, BUFFER-1] kills of mount process, supervisor and node in every c
         show("fits", fits or (synced, len(steps), {name: text and text[:20] for name, text in there.items()}))
       `,
     );
-    expect({ kill, victims, lines }).toEqual({ kill, victims, lines: ["fits: True"] });
+    expect({ kill, phase, victims, lines }).toEqual({ kill, phase, victims, lines: ["fits: True"] });
   }
   await mount.unmount();
 });

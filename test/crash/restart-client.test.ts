@@ -4,12 +4,11 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { IS_LONG } from "../support/long.ts";
 
 /** The supervisor is killed too. write-behind.test.ts covers that case with write-behind. */
 const WSYNC = { args: ["-o", "wsync"] };
 const KILLS = 3;
-const WRITE_MS = IS_LONG ? 1_500 : 300;
+const WRITE_MS = 1_500;
 const RECORD_BYTES = 10;
 
 /** Logs each acknowledged step to a local file: a close (small or large file), a replacement by rename, or an fsync up to a record. */

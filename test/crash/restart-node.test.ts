@@ -4,10 +4,9 @@ import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { IS_LONG } from "../support/long.ts";
 
 const RESTARTS = 4;
-const BETWEEN_RESTARTS_MS = IS_LONG ? 700 : 150;
+const BETWEEN_RESTARTS_MS = 700;
 
 /**
  * Repeats until a stop file exists: append a numbered record to "journal" and fsync it; create, write and close a file; rename it; create

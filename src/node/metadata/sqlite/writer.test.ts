@@ -9,15 +9,12 @@ import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
 import { DiskShare, PIECE_BYTES } from "#node/datadir/disk/disk-share.ts";
 import { FileSync } from "#node/datadir/disk/file-sync.ts";
-import { IS_LONG } from "#test/support/long.ts";
 import { ShardWal } from "../checkpoint/wal.ts";
 import type { CommitOutcome } from "../engine.ts";
 import { SqliteShard } from "./shard.ts";
 import { ShardWriter } from "./writer.ts";
 
 const SESSION = new Uint8Array(16).fill(1);
-/** The journal rotates at least three times meanwhile. */
-const CRASHES = IS_LONG ? 25 : 12;
 let directory: string;
 beforeEach(() => {
   directory = mkdtempSync(join(tmpdir(), "kiseki-writer-"));
@@ -79,7 +76,7 @@ test("after a crash at any point, each acknowledged delta is applied once, acros
   const acknowledged = new Map<number, number>();
   let id = 0;
   const files = new Set<string>();
-  for (let round = 0; round < CRASHES; round++) {
+  for (let round = 0; round < 25; round++) {
     // About 1.5 MiB per round, so the journal rotates every third round.
     const batch = Array.from({ length: 60 }, () => {
       const delta = makeDelta(++id, 25_000);
