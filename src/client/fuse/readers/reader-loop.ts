@@ -1,6 +1,7 @@
 /** The request loop of one reader thread. It never returns to the event loop. reader-threads.ts has the rules. */
 import { toArrayBuffer } from "bun:ffi";
 import { constants } from "node:os";
+import { touchPages } from "#client/fs/journal/landing.ts";
 import { Errno } from "#client/fs/posix/errno.ts";
 import { type Attr, IMMUTABLE_OPEN, type Name, OpenFlag, type ReadResult } from "#client/fs/posix/vfs.ts";
 import { EAGAIN, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
@@ -77,6 +78,7 @@ export class ReaderLoop implements Disposable {
   /** Returns when the main thread has ended the group, or after the unmount. @throws LibcError */
   run(): void {
     const { address, length } = this.#request.memory;
+    touchPages(this.#requestStart, 0, SLOT_REQUEST_BYTES);
     for (;;) {
       // The main thread sets the duty before it looks at the slots, so one of the two threads sees the other's change.
       this.#slot.state = SlotState.atDevice;
