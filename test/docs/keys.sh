@@ -28,7 +28,7 @@ copies_read_nothing_new() {
   write_marked after &&
     kiseki tenant renew acme --ca $kept/kiseki/pki --credentials $kept/acme-2.json &&
     is_refused 'CA was replaced' kiseki ls kiseki://default/ --credentials $kept/acme-2.json &&
-    is_refused 'CA was replaced' kiseki clients --ca $kept/kiseki/pki &&
+    is_refused 'CA was replaced' kiseki clients --ca $kept/kiseki/pki --data-addr node1:9100 &&
     grep -x before-small /mnt/data/.kiseki/snapshots/before/before-name &&
     stop_node &&
     diff <(decrypted_marks $kept/kiseki $kept/acme-2.json) <(echo before-{large,name,small}) &&
