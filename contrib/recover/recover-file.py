@@ -3,6 +3,7 @@
 
 import argparse
 import base64
+import contextlib
 import hmac
 import json
 import os
@@ -39,23 +40,32 @@ def open_database(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)
 
 
+def unwrap(keks: list[bytes], epoch: int, wrapped: bytes) -> tuple[bytes, bytes]:
+    """The epoch's wrapping key and data key. It tries each KEK, because they alternate in a repaired tenant."""
+    for kek in reversed(keks):
+        wrapping = kek if epoch == 1 else hkdf(kek, b"kiseki/v1/later-epochs")
+        with contextlib.suppress(InvalidUnwrap):
+            return wrapping, aes_key_unwrap(wrapping, wrapped[:WRAPPED_BYTES])[8:]
+    raise InvalidUnwrap
+
+
 class Namespace:
     def __init__(self, data_dir: Path, credentials: dict[str, str], name: str) -> None:
-        kek = base64.b64decode(credentials["kek"])
+        keks = [base64.b64decode(credentials["kek"])]
         rows = open_database(data_dir / "node.db").execute("SELECT epoch, wrapped FROM keys WHERE tenant = ?", [credentials["tenant"]])
         self.name = name.encode()
         self.data_keys: dict[int, bytes] = {}
         # The newest epoch comes first, because each KEK wraps the one that it has replaced.
         for epoch, wrapped in sorted(rows, reverse=True):
-            later = hkdf(kek, b"kiseki/v1/later-epochs")
+            wrapping, data_key = unwrap(keks, epoch, wrapped)
             if epoch < FIRST_NAMESPACE_EPOCH:
-                self.data_keys[epoch] = aes_key_unwrap(kek if epoch == 1 else later, wrapped[:WRAPPED_BYTES])[8:]
+                self.data_keys[epoch] = data_key
             else:
-                secret = hkdf(hkdf(later, b"kiseki/v3/root-secret"), b"kiseki/v3/namespace-secret\0" + self.name)
+                secret = hkdf(hkdf(wrapping, b"kiseki/v3/root-secret"), b"kiseki/v3/namespace-secret\0" + self.name)
                 secret = hkdf(secret, b"kiseki/v3/read-secret")
                 self.data_keys[epoch] = hkdf(secret, b"kiseki/v3/namespace-data" + epoch.to_bytes(4, "big"), wrapped[:32])
             if len(wrapped) >= 2 * WRAPPED_BYTES:
-                kek = aes_key_unwrap(later, wrapped[WRAPPED_BYTES : 2 * WRAPPED_BYTES])[8:]
+                keks.append(aes_key_unwrap(wrapping, wrapped[WRAPPED_BYTES : 2 * WRAPPED_BYTES])[8:])
         self.tenant_dir = data_dir / "tenants" / credentials["tenant"]
         self.db = open_database(self.tenant_dir / "namespaces" / name / "shard.db")
 

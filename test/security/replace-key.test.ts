@@ -107,6 +107,21 @@ test("[KEY-2] a full disk changes nothing, an interrupted command resumes, and a
   expect(await list(third, ...unseal)).toMatchObject({ status: 0 });
 });
 
+longTest("[KEY-2] the recovery script reads a tenant whose late first grant was repaired", async () => {
+  await using own = await TestNode.start();
+  const [old, next, recovered] = [await own.credentials("t"), join(top, "repaired.json"), join(top, "recovered")];
+  await inMount(own.addr, old, "echo content > file");
+  const replace = () => runOk(KISEKI, ["tenant", "replace-key", "t", "--data-dir", own.dataDir, "--credentials", old, "--out", next]);
+  await replace();
+  const client = await connect(own.addr, identityIn(next));
+  await client.call("keyPut", KeyRing.newDataKey(Uint8Array.fromBase64(JSON.parse(readFileSync(old, "utf8")).kek), 10_001));
+  await client.close();
+  expect(await replace()).toContain("from epoch 10002 on");
+  await own.stop();
+  await runOk(join(import.meta.dir, "../../contrib/recover/recover-file.py"), [own.dataDir, next, "default", "file", recovered]);
+  expect(readFileSync(recovered, "utf8")).toBe("content\n");
+});
+
 longTest("[KEY-2] the command and its node are killed at any time, and a repeat gives a working file", async () => {
   let [old, durationMs] = [await node.credentials("v"), 0];
   const sums = await inMount(node.addr, old, `${writeFiles("file", 2)}; ${SUMS}`);
