@@ -12,13 +12,14 @@ export interface ReaderPlan {
   readonly takesTinyFiles: boolean;
 }
 
-/** A site that sets transfer_workers has said how many CPUs the mount may keep busy, whatever the size of the job. */
+/** A site that sets transfer_workers has said how many threads the mount may keep busy, whatever the size of the job. */
 export function planReaders(
   { readerThreads, transferWorkers, memoryScale = 1 }: Pick<MountConfig, "readerThreads" | "transferWorkers" | "memoryScale">,
   cpus: number,
 ): ReaderPlan {
   const cpusWithinMemory = Math.floor(READER_THREADS_MAX * memoryScale) / THREADS_FOR_CPU;
-  const usableCpus = Math.max(Math.min(cpus, cpusWithinMemory), transferWorkers ?? 0);
-  const count = readerThreads ?? Math.min(READER_THREADS_MAX, Math.ceil(usableCpus * THREADS_FOR_CPU));
-  return { count, takesTinyFiles: (readerThreads ?? usableCpus) >= TINY_FILES_CPUS_MIN };
+  const usableCpus = Math.min(cpus, cpusWithinMemory);
+  const workers = transferWorkers ?? 0;
+  const count = readerThreads ?? Math.min(READER_THREADS_MAX, Math.max(workers, Math.ceil(usableCpus * THREADS_FOR_CPU)));
+  return { count, takesTinyFiles: (readerThreads ?? Math.max(workers, usableCpus)) >= TINY_FILES_CPUS_MIN };
 }
