@@ -29,7 +29,7 @@ const MOUNT_ROUTES = [
   ...["/stats", "/metrics", "/status", "/settings", "/activity", "/quota", "/profile?ms=1", "/file?ino=1"].map((path) => `GET ${path}`),
   ...["/stage", "/release", "/handover", "/succession", "/wipe"].map((path) => `POST ${path}`),
 ];
-const NODE_ROUTES = ["GET /status", "POST /backup/copied", "POST /backup"];
+const NODE_ROUTES = ["GET /status", "GET /address", "POST /backup/copied", "POST /backup"];
 
 const has = (flag: string): boolean => entries.has(`flag kiseki ${flag} VALUE`);
 const kiseki = (line: string): Promise<RunResult> => run(binary, line.split(" "));
@@ -93,7 +93,8 @@ async function observeMount(): Promise<void> {
   const load = Bun.spawn(["sh", "-c", "while [ ! -e stop ]; do echo x > mnt/busy; sync mnt/busy; cat mnt/busy; sleep 0.05; done"], {
     stdout: "ignore",
   });
-  const isFilled = (text: string): boolean => !text.includes("[]");
+  // No call waits here for a second.
+  const isFilled = (text: string): boolean => !/(?<!"waitingCalls":\s*)\[\]/.test(text);
   await until(async () => isFilled(await json("stats", "mnt --count 1 --operations")), "stats to see operations");
   await until(async () => isFilled(await json("profile", "mnt --count 1")), "profile to see operations");
   await Bun.write("stop", "");

@@ -234,7 +234,7 @@ test("a large delta is written in its tenant's time slices, and is visible atomi
       other.run(() => undefined);
       await new Promise((resolve) => setImmediate(resolve));
     }
-    // It is acknowledged before its records are written.
+    // The delta is acknowledged before its records are written.
     const records = await shard.get(keys);
     expect(new Set(records?.map((record) => record?.value[0]))).toEqual(new Set([id]));
   }
@@ -265,7 +265,7 @@ test("large deltas are applied while their tenant writes chunks continuously and
   await shard.close();
 });
 
-/** More than twice what the WAL may hold. */
+/** These deltas write more than twice what the WAL may hold. */
 const STREAM_DELTAS = 160;
 
 /** Applies 1 MiB in each turn of the event loop. Calls `meanwhile` in each turn in which the writer accepts nothing. */
