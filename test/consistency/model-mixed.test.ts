@@ -173,6 +173,17 @@ test.each([
   await runOk("python3", [join(import.meta.dir, "size_races.py"), race, String(RACE_ROUNDS), ...paths]);
 });
 
+test("[SHARE-3] without a probe, a lookup does not hide another mount's size from a seek", async () => {
+  const model = await modelOf("moved peer");
+  const follow = here("name_in_top", PLAIN, "link", 1);
+  const shrink = [here("truncate", PLAIN, 70_000), foreignTruncate, follow];
+  const grow = [here("truncate", PLAIN, 70_000), here("truncate", PLAIN, 0), there("truncate", PLAIN, 5_000), follow];
+  // A new process has not yet found out that its probe fails.
+  const round = [here("upgrade", PLAIN), ...shrink, ...grow, here("upgrade", PLAIN), ...grow, ...shrink];
+  await model.check([...MIXED.setup, ...round, ...round]);
+  await model.end();
+});
+
 test("[DIFF-1, UPGRADE-1] a live upgrade keeps a store although the old process had reserved the rest of the quota", async () => {
   const model = await modelOf("moved peer");
   const dirty = [there("truncate", APPENDER, 100), there("write", DIRECT, "sync", 0, 20, 5), there("store", PLAIN, 0, 20, 4)];
