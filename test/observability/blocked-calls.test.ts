@@ -60,6 +60,8 @@ test("[WAIT-1, WAIT-2] a wait for a lock shows with its process, file and holder
   const call = await untilWaiting(shared, remote, "lock");
   expect(call).toMatchObject({ command: "python3", operation: "setlk", path: "/a", holder: JOB, holderPid: null });
   expect(await untilWaiting(job, local, "lock")).toMatchObject({ holder: null, holderPid: holder.pid });
+  // This makes the waiting mount drop the directory's cached names.
+  await runOk("sh", ["-ec", "touch unrelated; sync ."], { cwd: job.path });
   const line = new RegExp(`^${remote.pid} python3 +setlk +/a .* a lock of ${JOB.label} on ${JOB.host}$`, "m");
   expect(await runOk(KISEKI, ["status", shared.path])).toMatch(line);
   expect(await runOk(KISEKI, ["profile", shared.path, "--interval", "0.1"])).toMatch(line);

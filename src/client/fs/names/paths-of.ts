@@ -29,6 +29,13 @@ export async function pathsOf(namespace: NamespaceCache, numbers: ReadonlySet<nu
       if (above !== null) found.set(number, pathText(Buffer.from(above + name, "latin1")));
     }
   }
+  // Another mount's change of a directory drops its cached names, but a file still has its last known one.
+  for (const number of numbers) {
+    const inode = found.has(number) ? undefined : namespace.peek(number);
+    if (inode?.namedIn == null || inode.nlink === 0) continue;
+    const above = directoryPath(namespace, inode.namedIn, mayList);
+    if (above !== null) found.set(number, pathText(Buffer.from(above + inode.name, "latin1")));
+  }
   const uncached = new Set([...numbers].filter((number) => !found.has(number) && namespace.bypassesCache(number)));
   if (uncached.size > 0 && mayList === undefined) await findStaged(namespace, uncached, found);
   return found;
@@ -66,7 +73,7 @@ function directoryPath(namespace: NamespaceCache, directory: Inode, mayList?: Ma
   return names.reverse().join("");
 }
 
-function nameIn(directory: Inode, { number }: Inode): Name | null {
+function nameIn(directory: Inode, { number, namedIn, name: lastName }: Inode): Name | null {
   for (const [name, entry] of directory.cachedDirectory?.everKnown() ?? []) if (entry.number === number) return name;
-  return null;
+  return namedIn === directory ? lastName : null;
 }
