@@ -164,7 +164,8 @@ test("[CACHE-5, STAGE-4] corrupt, truncated and deleted staged data comes from t
   await epochs(...both(mount));
   expect(Object.keys((await statsOf(mount)).l2?.faults ?? {}).sort()).toEqual(["crc", "missing", "short"]);
   await whileServing(mount, async () => {
-    await sh(poolOf(mount), "for file in staging/*.manifest*; do shred -n 1 $file; done");
+    // The mount deletes all of these files as soon as it finds one corrupt.
+    await sh(poolOf(mount), "for file in staging/*.manifest*; do shred -n 1 $file || test ! -e $file; done");
     await until(() => readersOf(mount).size === 0, "the dataset to be dropped");
   });
 });
