@@ -56,12 +56,18 @@ export class History {
     }
   }
 
-  /** Reads all names once more, through one more mount. @returns the calls of each name that no single order explains */
-  async violations(directory: string): Promise<Call[][]> {
+  /** Reads all names once more, through one more mount. @returns a line for each name whose calls no single order explains */
+  async violations(directory: string): Promise<string[]> {
     const last = new History([directory]);
     for (let name = 0; name < this.#names; name++) await last.#call(0, name, "read");
-    return [...Map.groupBy([...this.#calls, ...last.#calls], ({ name }) => name).values()].filter((calls) => !isLinearizable(calls));
+    return [...Map.groupBy([...this.#calls, ...last.#calls], ({ name }) => name)]
+      .filter(([, calls]) => !isLinearizable(calls))
+      .map(([name, calls]) => `name ${name}: ${calls.map(describeCall).join(", ")}`);
   }
+}
+
+function describeCall({ who, result, startMs, endMs }: Call): string {
+  return `${who} got ${result} (${Math.round(startMs)} to ${Math.round(endMs)} ms)`;
 }
 
 function isLinearizable(calls: readonly Call[]): boolean {

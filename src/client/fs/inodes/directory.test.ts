@@ -18,3 +18,27 @@ test("[OUTAGE-1] an expired listing stops proving absence once another mount is 
   expect(directory.expiredEntries).toBeNull();
   expect(directory.findExpired("old")).toEqual(ENTRY);
 });
+
+const REFUTATIONS = {
+  "a refused change": (directory, name) => directory.forgetName(name),
+  "a lookup that raced with a change": (directory, name, entry) => directory.learn(name, entry, directory.changes - 1),
+  "a response that is not cached": (directory, name, entry) => directory.seenEntry(name, entry),
+};
+
+for (const isComplete of [false, true])
+  test.each(Object.keys(REFUTATIONS))(`[OUTAGE-1] %s invalidates the name in an expired ${isComplete ? "listing" : "cache"}`, (kind) => {
+    const memory = { entries: 0 };
+    const directory = new Directory(memory);
+    for (const name of ["kept", "deleted"]) directory.learn(name, ENTRY, directory.changes);
+    directory.learn("created", null, directory.changes);
+    if (isComplete) directory.markComplete(1);
+    directory.expire();
+    directory.seenEntry("kept", ENTRY);
+    expect(directory.findExpired("created")?.number).toBe(0);
+
+    REFUTATIONS[kind](directory, "created", ENTRY);
+    REFUTATIONS[kind](directory, "deleted", null);
+    expect(["kept", "created", "deleted"].map((name) => directory.findExpired(name))).toEqual([ENTRY, undefined, undefined]);
+    expect(directory.expiredEntries).toBeNull();
+    expect(memory.entries).toBe(1);
+  });

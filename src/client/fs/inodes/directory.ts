@@ -139,6 +139,15 @@ export class Directory {
   /** Caches an entry from a response, unless the directory has changed since the request. `askedAt` is `changes` at that time. */
   learn(name: Name, entry: DirectoryEntry | null, askedAt: number): void {
     if (askedAt === this.changes) this.#put(name, entry);
+    else this.seenEntry(name, entry);
+  }
+
+  /** Call it for an entry in a response that may not be cached. An outage must not bring back a state that the response has refuted. */
+  seenEntry(name: Name, entry: DirectoryEntry | null): void {
+    if (this.isLeased) return;
+    const number = entry?.number ?? 0;
+    if ((this.find(name)?.number ?? number) !== number) this.forgetName(name);
+    else if ((this.findExpired(name)?.number ?? number) !== number) this.#forgetExpired(name);
   }
 
   /** Applies this client's own change. A null `entry` removes the name. */
@@ -168,8 +177,9 @@ export class Directory {
     this.#absentCount++;
   }
 
-  /** Invalidates one name. */
+  /** Invalidates one name, also for an outage. */
   forgetName(name: Name): void {
+    this.#forgetExpired(name);
     const before = this.#entries.get(name);
     this.changes++;
     this.#isComplete = false;
@@ -177,6 +187,12 @@ export class Directory {
     if (before.number === 0) this.#absentCount--;
     this.#entries.delete(name);
     this.#memory.entries--;
+  }
+
+  #forgetExpired(name: Name): void {
+    if (this.#expired === null) return;
+    this.#expired.isComplete = false;
+    if (this.#expired.entries.delete(name)) this.#memory.entries--;
   }
 
   /** Marks the listing as complete for this value of the bump counter. */
