@@ -39,7 +39,7 @@ start_node() {
 }
 
 is_unmounted() { ! grep -q fuse.kiseki /proc/self/mounts; }
-is_flushing() { grep -qsx sync /proc/[0-9]*/comm; }
+is_flushing() { grep -qsa 'mount-flus[h]' /proc/[0-9]*/cmdline; }
 has_exited() { ! grep -qsa 'mount-proces[s]' /proc/[0-9]*/cmdline; }
 
 # try_on_demand DIRECTORY: the node is stopped, so the last write is still in the mount process when the automounter unmounts.
