@@ -1,3 +1,4 @@
+// @needs strace
 /** kiseki flush, and the flush of every unmount, whatever programs the host has and however kiseki is installed. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Machine } from "../docs/machine.ts";
@@ -90,6 +91,15 @@ test("umount flushes the last copy of a mount, whose path is not UTF-8", async (
   await sh("mkdir $odd/odd && echo last > $odd/odd/b && signal_node STOP");
   await sh(`umount -c $odd & job=$!; repeat ${CHILD} && ${FINISH} && ! grep -a fuse.kiseki /proc/mounts`);
   expect(await stored("odd")).toBe("last\n");
+});
+
+test("the children of umount's helper stay in its process group, as an automounter requires", async () => {
+  // The copy has no runtime file, so the helper also starts a child that asks the mount for its process.
+  await sh(`${MOUNT} && mkdir /mnt/copy && mount --bind /mnt/data /mnt/copy && umount -i /mnt/data`);
+  const calls = await sh("strace -f --seccomp-bpf -o /run/calls -e trace=execve,setsid,setpgid umount -c /mnt/copy && cat /run/calls");
+  expect(calls).toContain('"mount-report"');
+  expect(calls).toContain('"mount-flush"');
+  expect(calls).not.toMatch(/setsid\(|setpgid\(/);
 });
 
 test.each(["dash", "bash", "busybox sh"])("under %s, the package's removal unmounts a path with a space", async (shell) => {

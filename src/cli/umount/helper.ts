@@ -7,6 +7,7 @@ import { resolve } from "node:path";
 import { failureOf } from "#client/assembly/error-messages.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { keepChildrenInGroup } from "#common/process/lifecycle/child-group.ts";
 import { printable } from "#common/process/printable.ts";
 import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
 import { pathBytes } from "#common/protocol/codec/path-text.ts";
@@ -42,6 +43,7 @@ interface Unmount {
 /** Returns an exit status of umount(8). */
 export async function umountHelper([target, ...flags]: readonly string[]): Promise<number> {
   restorePath();
+  keepChildrenInGroup();
   try {
     if (target === undefined || target.startsWith("-")) throw new CommandError(ExitStatus.usage, USAGE);
     // umount(8) has resolved the links, and refuses -t from a user.

@@ -5,6 +5,7 @@
 import { writeSync } from "node:fs";
 import { constants } from "node:os";
 import { type MountReport, mountReportSchema, REPORT_XATTR } from "#client/control/mount-report.ts";
+import { detachesChildren } from "#common/process/lifecycle/child-group.ts";
 import { CHILD_NAME, sameProgram } from "#common/process/lifecycle/own-command.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { pathBytes } from "#common/protocol/codec/path-text.ts";
@@ -35,7 +36,6 @@ const CHILD_OPTIONS = {
   stdin: "ignore",
   stdout: "pipe",
   stderr: "ignore",
-  detached: true,
   killSignal: "SIGKILL",
 } as const;
 
@@ -55,12 +55,12 @@ function responseOf(status: number | null, output: string): MountResponse {
 }
 
 export async function askThroughKernel(mount: MountEntry): Promise<MountResponse> {
-  const child = Bun.spawn(commandFor(mount), { ...CHILD_OPTIONS, timeout: RESPONSE_TIMEOUT_MS });
+  const child = Bun.spawn(commandFor(mount), { ...CHILD_OPTIONS, detached: detachesChildren(), timeout: RESPONSE_TIMEOUT_MS });
   const [output] = await Promise.all([child.stdout.text(), child.exited]);
   return responseOf(child.exitCode, output);
 }
 
 export function askThroughKernelSync(mount: MountEntry, timeoutMs: number): MountResponse {
-  const { exitCode, stdout } = Bun.spawnSync(commandFor(mount), { ...CHILD_OPTIONS, timeout: timeoutMs });
+  const { exitCode, stdout } = Bun.spawnSync(commandFor(mount), { ...CHILD_OPTIONS, detached: detachesChildren(), timeout: timeoutMs });
   return responseOf(exitCode, stdout.toString());
 }
