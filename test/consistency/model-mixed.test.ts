@@ -121,7 +121,19 @@ test.each([
     "[SHARE-3] a last page that was written back keeps another mount's append",
     GROWING_CALLS.map((call) => [...foreignAppend, store, here("fsync", PLAIN), store, call, here("read", PLAIN, "sync", 0, 200)]),
   ],
-  ["[DIFF-1] a dirty page does not undo another mount's truncate", [[store, foreignTruncate]]],
+  [
+    "[DIFF-1] a dirty page does not undo another mount's truncate",
+    [
+      [store, foreignTruncate],
+      // The stat finds a buffered write. Through an O_DIRECT descriptor, the first page's writeback then learns of the truncate.
+      ...[PLAIN, DIRECT].map((slot) => [
+        there("write", PLAIN, "sync", 9_000, 20, 2),
+        here("stat", PLAIN),
+        here("store", slot, 100, 5_000, 3),
+        there("truncate", PLAIN, 1_000),
+      ]),
+    ],
+  ],
   [
     "[SHARE-3] a dirty page does not hide another mount's write",
     [[store, there("write", PLAIN, "sync", 50, 20, 5), here("read", PLAIN, "sync", 0, 200)]],

@@ -5,8 +5,9 @@ const attributesOf = (count: number) => new KernelAttributes({ size: 100, stored
 
 test("a glimpsed size stays in all replies until a lease or a truncate", () => {
   const known = attributesOf(1);
-  for (const end of [() => known.noteGlimpse(0), () => known.noteTruncate()]) {
+  for (const end of [() => known.noteGlimpse(0), () => known.noteTruncate(), () => known.noteForeignChange({ size: 99 })]) {
     known.noteGlimpse(500);
+    for (const size of [100, 200]) known.noteForeignChange({ size });
     expect(known.shown.size).toBe(500);
     end();
     expect(known.shown.size).toBe(100);

@@ -148,6 +148,8 @@ export class KernelAttributes implements AttributesView {
       // A GETATTR passes unchecked unless the size is tracked.
       if (this.#openers.count > 0) this.trackSize();
     }
+    // Another mount's truncate has collected the glimpsed writes. Their end would let a mapping's writeback extend the file again.
+    if (next.size < stored.size) this.#glimpsedSize = 0;
     if (next.size !== stored.size || (this.#openers.count > 0 && next.generation !== stored.generation)) this.#noteForeignSize(next.size);
   }
 
