@@ -348,3 +348,21 @@ test("[NODE-7, QUOTA-3] a limit set remotely with the CA applies at once, shows 
   expect((await run(KISEKI, network)).stdout).toContain("inodes 10 of 10");
   await mounted.unmount();
 });
+
+test("[QUOTA-3] a mount that keeps writing keeps no space of a refused or released fallocate", async () => {
+  const own = await TestNode.start();
+  const [busy, other] = [await TestMount.mount(own), await TestMount.mount(own)];
+  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "200M", "--data-addr", own.addr, "--ca", `${own.dataDir}/pki`]);
+  const reserve = (on: TestMount, name: string, size: string) => run("fallocate", ["--length", size, join(on.path, name)]);
+  expect((await reserve(busy, "refused", "1G")).stderr).toContain("Disk quota exceeded");
+  expect(await reserve(other, "small", "20M")).toMatchObject({ status: 0 });
+  expect(await reserve(busy, "released", "120M")).toMatchObject({ status: 0 });
+  const log = openSync(join(busy.path, "log"), "a");
+  await runOk("truncate", ["--size", "0", join(busy.path, "released")]);
+  await until(async () => {
+    writeSync(log, "line\n");
+    return (await reserve(other, "large", "120M")).status === 0;
+  }, "the released space to reach the other mount");
+  closeSync(log);
+  for (const each of [busy, other]) await each.unmount();
+});

@@ -48,6 +48,8 @@ import { SpaceCredits } from "./space-credits.ts";
 
 /** Credit beyond a session's need is limited to this share of the free space. */
 const CREDIT_AHEAD_PART = 1 / 8;
+/** One write needs less new credit than this. A refused writer gets the last bytes, because its flush may still copy stored data. */
+const WRITE_NEED_MAX_BYTES = 4 * MIB;
 /**
  * The headroom for each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a
  * commit.
@@ -242,7 +244,11 @@ export class SpaceAccount {
         await allowed;
         continue;
       }
-      const granted = held + Math.min(wanted, free, allowed);
+      const growth = Math.min(wanted, free, allowed);
+      // A fallocate that fails must not take the rest of the space from other mounts. The first request after a restart, or one without
+      // any advance, may restate the credit for accepted writes, and there every part helps.
+      const isFutile = needed - held > Math.max(growth, WRITE_NEED_MAX_BYTES) && bytes > needed && !credits.isAwaited(session.id);
+      const granted = isFutile ? held : held + growth;
       const clearing = this.#clearHeadroom(used, { inodes: 0, bytes: granted - held });
       if (clearing !== null) {
         await clearing;

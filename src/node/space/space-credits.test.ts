@@ -61,6 +61,16 @@ test("advance credit is a fraction of the free space, and a smaller request retu
   expect(await credit(other, 30 * MIB)).toEqual({ granted: 30 * MIB, overQuota: false, isOwnDisk: true });
 });
 
+test("[QUOTA-3] a large need that does not fit takes no space from other sessions, unless it restates a credit", async () => {
+  await limited();
+  const sessionId = crypto.getRandomValues(new Uint8Array(SESSION_ID_BYTES));
+  const one = await node.client("acme", { sessionId });
+  await credit(one, MIB);
+  expect(await credit(one, 4 * LIMIT, 2 * LIMIT)).toEqual({ granted: MIB, overQuota: true, isOwnDisk: true });
+  (await node.node.tenant("acme")).space.credits.awaitDeclarations([sessionId.toHex()]);
+  expect((await credit(one, 4 * LIMIT, 2 * LIMIT)).granted).toBeGreaterThan(LIMIT - 2 * MIB);
+});
+
 test("[QUOTA-3] the credit of a session that was killed comes back when the session ends", async () => {
   await limited({ sessionTimeoutMs: 1_000 });
   const [one, other] = [await node.client("acme"), await node.client("acme")];

@@ -36,9 +36,14 @@ export class SpaceCredits {
     if (this.#awaited.delete(key) && this.#awaited.size === 0) this.#allDeclared.resolve();
   }
 
+  /** Whether this session has yet to declare its credit from the previous run. */
+  isAwaited(session: Uint8Array): boolean {
+    return this.#awaited.has(session.toHex());
+  }
+
   /** A promise to await before this session is granted more, or null. */
   before(session: Uint8Array): Promise<void> | null {
-    return this.#awaited.size === 0 || this.#awaited.has(session.toHex()) ? null : this.#allDeclared.promise;
+    return this.#awaited.size === 0 || this.isAwaited(session) ? null : this.#allDeclared.promise;
   }
 
   /** Returns true from the session's first request for credit until its end. */

@@ -44,6 +44,8 @@ export class SpaceCredit {
   /** Why the last grant was less than the need; null if it sufficed. */
   #refusal: FsError | null = null;
   #usedAtMs = 0;
+  /** The performance.now() since which the credit includes space that fallocate no longer needs, or null if it has none. */
+  #surplusSinceMs: number | null = null;
   #isOwnDisk = false;
   /** The number of insufficient grants. Each invalidates cached statfs results. */
   refusals = 0;
@@ -71,10 +73,11 @@ export class SpaceCredit {
     this.#ask(0).catch(() => undefined);
   }
 
-  /** A reservation has shrunk, so rest() can return the excess. */
+  /** Records that a reservation has shrunk or was refused, so rest() can return the excess. */
   released(): void {
     this.#mayHold = true;
     this.#usedAtMs = performance.now();
+    this.#surplusSinceMs ??= this.#usedAtMs;
   }
 
   /** Requests credit for `bytes` more. The caller must recheck `spare`. @throws FsError EDQUOT, ENOSPC, or if the node is unreachable */
@@ -87,12 +90,18 @@ export class SpaceCredit {
     if (this.spare < bytes && this.#refusal !== null) throw this.#refusal;
   }
 
-  /** Returns credit to the node that has not been used for this long. */
+  /** Returns credit to the node that has not been used for this long. A former reservation can be of any size, so writes do not keep it. */
   rest(idleMs = IDLE_MS): void {
-    if (this.#asking !== null || !this.#mayHold || this.#owed.writtenBytes > 0 || performance.now() - this.#usedAtMs < idleMs) return;
+    if (this.#asking !== null || !this.#mayHold) return;
+    const dueMs = performance.now() - idleMs;
+    const isIdle = this.#owed.writtenBytes === 0 && this.#usedAtMs <= dueMs;
+    const hasSurplus = this.#surplusSinceMs !== null && this.#surplusSinceMs <= dueMs && this.spare > 0;
+    if (!isIdle && !hasSurplus) return;
+    this.#surplusSinceMs = null;
     this.#set(0).then(
       () => {
-        this.#mayHold = false;
+        // A write or a release during the request leaves more to return.
+        if (isIdle && this.#asking === null && this.#usedAtMs <= dueMs) this.#mayHold = false;
       },
       () => undefined,
     );

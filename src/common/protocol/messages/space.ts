@@ -52,7 +52,7 @@ export const SPACE_OPS = {
   /**
    * Sets the session's space credit to `bytes`, or less if less is free. Credit never shrinks unless the session asks for that. Uploads and
    * commits consume it, and other sessions see it as used space. `needed` is the minimum to proceed; when space is short, little more is
-   * granted.
+   * granted. A large need that does not fit may leave the credit as it was.
    */
   credit: operation(27, { bytes: count, needed: count }, credit),
   /** Returns the tenant's limits, after any change. A change requires the CA's holder. */
