@@ -13,11 +13,11 @@ import { cleanEnvironment, run } from "../run.ts";
 import { killClient, untilDead } from "./mount-processes.ts";
 
 /**
- * For bash in a long-lived private mount namespace. The namespace has copies of the mounts of concurrent tests, and these would keep those
- * mounts alive until it ends.
+ * A command for bash in a long-lived private mount namespace. The namespace has copies of the mounts of concurrent tests, and these would
+ * keep those mounts alive until it ends. It tries again after a failure, because a test may rename a mountpoint's parent meanwhile.
  */
 export const FORGET_MOUNTS =
-  "findmnt --raw --noheadings --output TARGET --types fuse.kiseki | xargs --no-run-if-empty umount -i -l 2> /dev/null || true";
+  "for attempt in 1 2 3 4 5; do if findmnt --raw --noheadings --output TARGET --types fuse.kiseki | xargs --no-run-if-empty umount -i -l 2> /dev/null; then break; fi; done";
 
 const MOUNT_POLL_MS = 10;
 /** Runs the suites with other options: KISEKI_TEST_MOUNT_OPTIONS=writeback_cache. A test's own options come first. */
