@@ -168,6 +168,37 @@ test("[SHARE-6] calls fail after max_disconnect_seconds; with hard they keep wai
   for (const mount of [plain, hard]) await mount.unmount();
 });
 
+test("[SHARE-6, OUTAGE-2] hard: the directories that waiting calls have locked do not hold up a wipe", async () => {
+  const node = await nodeWithPolicy(`max_disconnect_seconds=${DISCONNECT_SECONDS}`);
+  await seenElsewhere(node, "for d in from to cold; do mkdir $d; touch $d/f; done");
+  const mount = await TestMount.mount(node, { args: ["-o", "hard,wsync"] });
+  const program = python(
+    mount,
+    py`
+      for directory in "from", "to", "cold": os.stat(f"{directory}/f")
+      pause()
+      waiting = {
+          "rename": start(lambda: libc.rename(b"from/f", b"to/f")),
+          "chmod": start(lambda: libc.chmod(b"cold", 0o700)),
+      }
+      pause(); report(waiting)
+    `,
+  );
+  expect(await program.line()).toBe("paused");
+  await node.kill();
+  await untilDisconnected(mount);
+  program.say("go");
+  expect(await program.line()).toBe("paused");
+  await until(() => mount.log().includes("caches are wiped"));
+  expect(mount.log()).not.toContain("the kernel does not take notifications");
+  await node.restart();
+  program.say("go");
+  expect(await reported(program)).toEqual({ rename: "ok", chmod: "ok" });
+  await program.end();
+  expect(await seenElsewhere(node, "find from to -mindepth 1; stat -c %a cold")).toEqual(["to/f", "700"]);
+  await mount.unmount();
+});
+
 test("[SHARE-6] hard: a writer that is killed during an outage exits, and umount works", async () => {
   const node = await TestNode.start();
   const mount = await TestMount.mount(node, { args: ["-o", "hard,wsync"] });

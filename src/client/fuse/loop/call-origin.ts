@@ -1,4 +1,4 @@
-/** The parts of a request that `kiseki status` shows while it waits. They are copied, because the next request overwrites the buffer. */
+/** The parts of a request that are needed while it waits. They are copied, because the next request overwrites the buffer. */
 import type { Name } from "#client/fs/posix/vfs.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
@@ -7,6 +7,8 @@ export interface CallOrigin {
   readonly uid: number;
   /** The entry of the call's directory that it concerns, or "". A zero byte and a second name may follow. */
   readonly names: Name;
+  /** The target directory of a rename, or null for any other call. */
+  readonly newDirectory: number | null;
 }
 
 /** The position of the first name in the body of each request that has one. */
@@ -25,5 +27,10 @@ const NAME_OFFSETS: ReadonlyMap<number, number> = new Map([
 
 export function originOf(request: RequestReader): CallOrigin {
   const offset = NAME_OFFSETS.get(request.opcode);
-  return { uid: request.uid, names: offset === undefined ? "" : request.lastString(BODY + offset) };
+  const isRename = request.opcode === k.FUSE_RENAME || request.opcode === k.FUSE_RENAME2;
+  return {
+    uid: request.uid,
+    names: offset === undefined ? "" : request.lastString(BODY + offset),
+    newDirectory: isRename ? request.inoAt(BODY + k.fuse_rename_in.newdir) : null,
+  };
 }
