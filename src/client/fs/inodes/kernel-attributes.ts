@@ -36,7 +36,7 @@ export class KernelAttributes implements AttributesView {
   noteLastClose(): void {
     this.#heldTimes = null;
     this.#hasLostSetId = false;
-    this.#bounds?.endOvershoot();
+    this.#bounds?.noteWriteReturned();
   }
 
   // ---- replies ----

@@ -5,7 +5,7 @@ test("a write's reply counts for the next writer, but not yet for a reader", () 
   const bounds = new SizeBounds(100, false);
   bounds.noteCachedTo(200);
   expect(bounds.cachedBeyondEnd).toEqual({ start: 100, end: 200 });
-  bounds.noteWriteReply(300);
+  bounds.noteWriteReply(1, 300);
   expect([bounds.atLeast, bounds.atMost, bounds.cachedBeyondEnd]).toEqual([100, 300, null]);
 });
 

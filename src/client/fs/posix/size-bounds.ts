@@ -1,4 +1,5 @@
 /** Bounds on the kernel's size of a file (i_size), once that may differ from the file's. ../../fuse/size/kernel-sizes.ts has the rules. */
+import { requestNowMs } from "#common/process/request-clock.ts";
 import { maxOffset, minOffset } from "./offsets.ts";
 import type { Offset } from "./vfs.ts";
 
@@ -8,12 +9,16 @@ export interface ByteSpan {
   readonly end: Offset;
 }
 
-interface Overshoot {
+/** A write that has its reply. The kernel raises its size to `end` once the writer runs again. */
+interface RepliedWrite {
   readonly end: Offset;
   /** The writing thread. */
   readonly pid: number;
+  readonly atMs: number;
+  /** Whether `end` lay beyond the file's end at the reply, as it does for an append that has landed elsewhere. */
+  readonly isOvershoot: boolean;
   /** Whether a running open with O_TRUNC can reset the size before anyone has seen it. */
-  readonly mayBeReset: boolean;
+  mayBeReset: boolean;
 }
 
 export class SizeBounds {
@@ -21,8 +26,7 @@ export class SizeBounds {
   isSettled = true;
   /** Counts the replies that have forced a size. */
   forcedReplies = 0;
-  /** The end of the last write, if that lies beyond the file's end. The kernel takes it as the size once the writer runs again. */
-  #overshoot: Overshoot | null = null;
+  #lastWrite: RepliedWrite | null = null;
   #atLeast: Offset;
   #atMost: Offset;
   #atLeastForWriters: Offset;
@@ -52,17 +56,14 @@ export class SizeBounds {
     return this.#atLeastForWriters;
   }
 
-  get overshoot(): Overshoot | null {
-    return this.#overshoot;
-  }
-
-  noteOvershoot(overshoot: Overshoot): void {
-    this.#overshoot = overshoot;
+  /** The last write, or null if it is known to have returned. */
+  get lastWrite(): Readonly<RepliedWrite> | null {
+    return this.#lastWrite;
   }
 
   /** Records that the last write has returned, so the kernel's size no longer changes on its account. */
-  endOvershoot(): void {
-    this.#overshoot = null;
+  noteWriteReturned(): void {
+    this.#lastWrite = null;
   }
 
   /** Whether the kernel may apply the last forced size and a concurrent write in either order. */
@@ -106,8 +107,9 @@ export class SizeBounds {
     this.#cachedTo = 0;
   }
 
-  /** Records the reply to a write that ends at `end`. */
-  noteWriteReply(end: Offset): void {
+  /** Records the reply to this thread's write, which ends at `end`. */
+  noteWriteReply(pid: number, end: Offset, isOvershoot = false): void {
+    this.#lastWrite = { end, pid, atMs: requestNowMs(), isOvershoot, mayBeReset: this.isForcedUnordered };
     this.allowGrowthTo(end);
     this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, end);
   }
@@ -135,8 +137,12 @@ export class SizeBounds {
   noteForcedReply(size: Offset, excludesWriters = true): void {
     this.include(size);
     this.forcedReplies++;
-    this.endOvershoot();
     this.#forced = { size, excludesWriters, atMost: maxOffset(size, this.#raisingTo) };
+    if (excludesWriters) this.noteWriteReturned();
+    if (this.#lastWrite === null) return;
+    // The writer may run after the kernel has set the forced size.
+    this.#lastWrite.mayBeReset = true;
+    this.allowGrowthTo(this.#lastWrite.end);
   }
 
   /** Records that the kernel has applied the last forced size. */

@@ -1,0 +1,90 @@
+/** Orders of the kernel's threads that a real mount meets once in thousands of truncates. test/consistency/size_races.py runs the races. */
+import { expect, spyOn, test } from "bun:test";
+import { SizeBounds } from "#client/fs/posix/size-bounds.ts";
+import { FileSize } from "./file-size.ts";
+
+/** No thread has these numbers. */
+const [WRITER, TRUNCATER] = [2 ** 30, 2 ** 30 + 1];
+const TURN_MS = 10;
+
+/** A followed log of 100 bytes, and a kernel that takes a lookup's size unless an invalidation or `ignored` prevents it. */
+function followedLog() {
+  const bounds = new SizeBounds(100, false);
+  const shown = { ino: 5, size: 100 };
+  const kernel = { size: 100, ignored: 0, notifications: [], delivery: Promise.resolve() };
+  const notifier = {
+    pages: { beforeSize: () => null, invalidating: async () => {} },
+    invalidateAttributes: async () => {},
+    invalidateRange: async (_, start, end) => kernel.notifications.push(`drop ${start}-${end}`),
+    whileReadWaits: (_ino, _offset, _bytes, waiting) => waiting,
+    async raiseSize(_, size) {
+      kernel.notifications.push(`raise ${size}`);
+      await kernel.delivery;
+      kernel.size = Math.max(kernel.size, size);
+    },
+  };
+  async function stat(_, { lookup }) {
+    const attr = lookup();
+    if (!(attr instanceof Promise) && kernel.ignored-- <= 0) kernel.size = attr.size;
+    return { size: kernel.size };
+  }
+  const view = {
+    shown,
+    openers: { count: 2, hasUncachedWriter: true },
+    pages: { wasRead: true },
+    attributes: { bounds, trackSize: () => bounds },
+  };
+  const file = new FileSize(view, { vfs: { getattr: () => shown }, notifier, probe: { isUsable: true, stat } });
+  const nothing = () => ({ pieces: [] });
+  const append = () => {
+    shown.size += 100;
+    return file.beforeWriteReply(WRITER, shown.size);
+  };
+  return { file, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
+}
+
+test("a truncate's reply waits for a raise that is on its way", async () => {
+  const { file, shown, kernel, append } = followedLog();
+  await append();
+  const delivery = Promise.withResolvers();
+  kernel.delivery = delivery.promise;
+  const raised = file.align();
+  await Bun.sleep(TURN_MS);
+  shown.size = 0;
+  const truncated = file.truncate(TRUNCATER, shown).then(({ size }) => Object.assign(kernel, { size }));
+  await Bun.sleep(TURN_MS);
+  delivery.resolve();
+  await Promise.all([raised, truncated]);
+  expect(kernel.size).toBe(0);
+});
+
+test("a raise drops the page that it has left unfilled", async () => {
+  const { file, kernel, append } = followedLog();
+  await append();
+  await file.align();
+  expect(kernel.notifications).toEqual(["raise 200", "drop 199-200"]);
+});
+
+test("a READ waits for a writer that runs only after an open with O_TRUNC, and then lowers the size", async () => {
+  using _clock = spyOn(performance, "now").mockReturnValue(1);
+  const { file, shown, kernel, append, readEmpty } = followedLog();
+  await append();
+  shown.size = kernel.size = 0;
+  file.noteForcedReply(TRUNCATER, 0, false);
+  file.noteRequestOf(TRUNCATER);
+  const reading = readEmpty();
+  await Bun.sleep(TURN_MS);
+  kernel.size = 200;
+  file.noteRequestOf(WRITER);
+  await reading;
+  expect(kernel.size).toBe(0);
+});
+
+test("a READ repeats a lowering that the kernel has ignored", async () => {
+  using _clock = spyOn(performance, "now").mockReturnValue(1);
+  const { shown, kernel, readEmpty } = followedLog();
+  shown.size = 0;
+  kernel.ignored = 40;
+  await readEmpty();
+  expect(kernel.size).toBe(0);
+});
