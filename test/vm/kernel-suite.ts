@@ -213,6 +213,12 @@ async function underLoad(name: string, workloadArgs: string[], disturb: () => Pr
   return Number(await workload.line());
 }
 
+async function untilEachThreadWrites(name: string): Promise<void> {
+  const checksums = async (): Promise<string[]> => (await bash(`cksum ${name}-*`)).trim().split("\n");
+  const before = await checksums();
+  await until(async () => (await checksums()).every((line) => !before.includes(line)), "a write of each of the workload's threads");
+}
+
 test("mount --replace: no call fails, and open files and buffered writes survive", async () => {
   const before = a.pid;
   expect(await underLoad("replaced", [], async () => void (await runOk(KISEKI, ["mount", "--replace", a.path])))).toBe(0);
@@ -225,6 +231,8 @@ test("kill -9 of the mount process: open files, locks and buffered writes surviv
   // Without FUSE_NOTIFY_RESEND the calls in flight fail with EIO.
   const failures = await underLoad("killed", isKernelBefore(6, 9) ? ["--tolerate-eio"] : [], async () => {
     for (let kill = 0; kill < KILLS; kill++) {
+      // A call that is in flight at three kills in a row counts as their cause (CRASH-3).
+      if (kill > 0 && kill % 2 === 0) await untilEachThreadWrites("killed");
       const killed = a.pid;
       process.kill(killed, "SIGKILL");
       await until(() => ![killed, a.supervisorPid].includes(a.pid), "the next mount process");
