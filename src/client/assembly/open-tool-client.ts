@@ -1,7 +1,7 @@
 /** A client without a mount or caches, for commands that scan a tenant's data concurrently with mounts. */
 
 import type { Credentials } from "#client/crypto/credentials.ts";
-import { type ClientConfig, SOFT } from "#common/config/mount-config.ts";
+import { type ClientConfig, COMMAND_WAIT } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
@@ -51,7 +51,7 @@ export function toolConfig({ dataAddresses, credentials, memoryBytes }: ToolClie
     attrTimeoutMs: null,
     entryTimeoutMs: null,
     connectTimeoutMs: TOOL_CONNECT_TIMEOUT_MS,
-    waitMode: SOFT,
+    waitMode: COMMAND_WAIT,
     logLevel: "warn",
     logFile: null,
   };
