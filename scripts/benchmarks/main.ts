@@ -2,13 +2,14 @@
 import { existsSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command, InvalidArgumentError } from "commander";
-import { cleanUp } from "#test/support/harness.ts";
+import { cleanUp, KISEKI } from "#test/support/harness.ts";
 import { isRelease, releaseBinary } from "#test/support/releases.ts";
+import { progressOf } from "./harness/progress.ts";
 import { comparisonOf, tableOf } from "./harness/report.ts";
 import type { Measured } from "./harness/results.ts";
 import { runTable } from "./harness/rounds.ts";
 import type { Table } from "./harness/scenario.ts";
-import { publish } from "./publish.ts";
+import { publish, versionOf } from "./publish.ts";
 import { benchBandwidth } from "./scaling/bandwidth.ts";
 import { benchCluster } from "./scaling/cluster.ts";
 import { benchDeletion } from "./scaling/deletion.ts";
@@ -29,8 +30,6 @@ import { WORKLOADS } from "./tables/workloads.ts";
 const REPO = join(import.meta.dir, "../..");
 /** The tables of docs/reference/BENCHMARKS.md, which a run without words measures. */
 const PUBLISHED = [TRAINING, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
-/** The page compares only these with another binary. The others have a release as a column, or options that it lacks. */
-const COMPARED = [TRAINING, WORKLOADS, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/internals/COSTS.md, from which docs/reference/SCALING.md calculates. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
@@ -43,10 +42,10 @@ const SCALING: Readonly<Record<string, () => Promise<string>>> = {
 };
 
 interface Options {
-  readonly rounds: number;
+  readonly rounds?: number;
   readonly size: number;
   readonly peers: boolean;
-  readonly against?: string;
+  readonly against: readonly string[];
   readonly publish?: boolean;
 }
 
@@ -78,6 +77,17 @@ async function binaryOf(name: string): Promise<string> {
   return resolve(name);
 }
 
+/** The binaries by their labels: a release's version, "itself" for the binary under test, or else the path. */
+async function binariesOf(names: readonly string[]): Promise<Record<string, string>> {
+  const binaries: Record<string, string> = {};
+  for (const name of names) {
+    const binary = await binaryOf(name);
+    const label = isRelease(name) ? (await versionOf(binary)).version : name;
+    binaries[binary === resolve(KISEKI) ? "itself" : label] = binary;
+  }
+  return binaries;
+}
+
 async function bench(words: readonly string[], { rounds, size, peers, against, publish: mustPublish = false }: Options): Promise<void> {
   const unknown = words.find((word) => select([word]).length + scalingOf([word]).length === 0);
   if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/reference/BENCHMARKS.md`);
@@ -86,32 +96,37 @@ async function bench(words: readonly string[], { rounds, size, peers, against, p
   if (mustPublish && !(isFull && words.every((word) => names.includes(word))))
     throw new Error(`--publish: give only whole tables (${names.join(", ")}), without --size and --no-peers`);
   const isPage = mustPublish || words.length === 0;
-  const other = against === undefined ? null : await binaryOf(against);
+  const plan = { rounds: rounds ?? null, size, hasPeers: peers, against: await binariesOf(against) };
   const results: Measured[] = [];
   for (const table of isPage ? PUBLISHED.filter(({ name }) => words.length === 0 || words.includes(name)) : select(words)) {
-    const plan = { rounds, size, hasPeers: peers, against: isPage && !COMPARED.includes(table) ? null : other };
     const result = await runTable(table, plan);
     results.push(result);
     writeFileSync(join(REPO, "dist/bench.json"), JSON.stringify(results));
     console.log(`${tableOf(result)}\n`);
-    if (against !== undefined && plan.against !== null) console.log(`${comparisonOf(result, against)}\n`);
-    if (isPage && isFull) await publish(result, plan);
+    if (against.length > 0) console.log(`${comparisonOf(result, Object.keys(plan.against))}\n`);
+    if (isPage && isFull) await publish(result);
   }
+  if (against.length > 0) console.log(`${progressOf(results)}\n`);
   for (const benchmark of scalingOf(words)) console.log(`${await benchmark().finally(cleanUp)}\n`);
 }
 
 await new Command("scripts/bench")
   .description(
-    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of README.md, and of PERFORMANCE.md and BENCHMARKS.md in docs/reference.",
+    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of README.md and of docs/reference/BENCHMARKS.md.",
   )
   .argument(
     "[words...]",
     `tables (${TABLES.map(({ name }) => name).join(", ")}), the start of rows' names, or ${Object.keys(SCALING).join(", ")}`,
   )
-  .option("--rounds <count>", "paired rounds", positive(true), 3)
+  .option("--rounds <count>", "the rounds of every scenario, instead of its own number", positive(true))
   .option("--size <factor>", "multiplies the number of files, and the size of large ones", positive(false), 1)
   .option("--no-peers", "measure only kiseki")
-  .option("--against <binary>", "also compare with another binary, or a release by its commit")
+  .option(
+    "--against <binary>",
+    "also compare with another binary, or a release by its commit; can be repeated",
+    (name: string, earlier: string[]) => [...earlier, name],
+    [],
+  )
   .option("--publish", "rewrite the figures of the named tables")
   .action((words: string[], options: Options) =>
     bench(words, options).catch((error: unknown) => {

@@ -11,8 +11,8 @@ const TIMEOUT_MS = 3_600_000;
 const shapeOf = (text) =>
   text
     .split("\n")
-    .filter((line) => / \d+ % \|$/.test(line))
-    .map((line) => line.replace(/(?<=\| )[\d,.]+( \([\d.]+\)| %)?(?= \|)/g, "."));
+    .filter((line) => /^\| [\w.-]+ \| ([\w]+\/\w+|MiB) \|/.test(line))
+    .map((line) => line.replace(/(?<=\| )[\d,.]+( \([\d,.]+–[\d,.]+\))?(?= \|)/g, "."));
 
 test(
   "the tables of BENCHMARKS.md have the rows and subjects that the benchmarks measure",

@@ -11,13 +11,14 @@ const MARKS = [
   '<path d="M0-5 5 0 0 5-5 0z" fill="#cc79a7"/>',
 ];
 
-/** The tables have the same first subject, and the first table has all the others. */
+/** The tables have the same base and the same first peer, which is the local disk. The first table has all other peers. */
 export function chartOf(tables: readonly Measured[]): string {
-  const [base = "", ...subjects] = tables[0]?.subjects ?? [];
+  const [base = "", ...peers] = tables[0]?.peers ?? [];
+  const subjects = [tables[0]?.base ?? "", ...peers];
   const rows = tables
     .flatMap((table) => table.rows)
     .filter(({ values }) => base in values)
-    .map(({ name, values }) => ({ name, ratios: subjects.map((subject) => pairedRatio(values[subject], values[base])) }));
+    .map(({ name, values }) => ({ name, ratios: subjects.map((subject) => pairedRatio(values[subject], values[base]).median) }));
   const logs = rows.flatMap(({ ratios }) => ratios.filter(Number.isFinite).map(Math.log10));
   const [low, high] = [Math.floor(Math.min(...logs, -1)), Math.max(...logs, 0) + 0.1];
   const { width, left, right, top, bottom, rowHeight, legendEntry } = LAYOUT;

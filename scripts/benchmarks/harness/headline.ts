@@ -1,10 +1,11 @@
 /** The README's table: kiseki's speed as a ratio to each other filesystem's. */
-import { comparedFigures, markdownTable, standingOf } from "./report.ts";
-import type { Measured } from "./results.ts";
+import { markdownTable, ratio, standingOf } from "./report.ts";
+import { type Measured, pairedRatio } from "./results.ts";
 
-/** Both map a name in BENCHMARKS.md to the README's words. */
+/** The README's words for each peer of BENCHMARKS.md. */
 const PEERS = { "ceph-fuse": "ceph-fuse", gocryptfs: "gocryptfs", passthrough_ll: "unencrypted FUSE in C", ext4: "local ext4" };
-const ROWS = {
+/** The README's words for the rows that it repeats. */
+export const HEADLINE_ROWS = {
   "staged-epoch-110k": "first epoch over staged images of 110 KB",
   "epoch-cold-110k": "the same without staging",
   "small-create": "creating files of 4 KiB",
@@ -12,17 +13,14 @@ const ROWS = {
 };
 
 /** @throws Error if neither table has one of the README's rows */
-export function headlineOf(training: Measured, general: Measured, subject: string): string {
+export function headlineOf(training: Measured, general: Measured): string {
   const peers = Object.keys(PEERS);
-  const single = Object.entries(ROWS).map(([name, label]) => {
+  const single = Object.entries(HEADLINE_ROWS).map(([name, label]) => {
     const row = [...training.rows, ...general.rows].find((each) => each.name === name);
     if (row === undefined) throw new Error(`the README shows the row ${name}, which was not measured`);
-    // All of the row's samples decide its rounding, so that the ratio to ext4 equals that of BENCHMARKS.md.
-    const ratioTo = (peer: string): string =>
-      comparedFigures([row.values[peer], row.values[subject], ...Object.values(row.values)]).ratios[1] ?? "";
-    return [label, ...peers.map(ratioTo)];
+    return [label, ...peers.map((peer) => ratio(pairedRatio(row.values[general.base], row.values[peer]).median))];
   });
-  const standings = peers.map((peer) => standingOf(general, subject, peer));
+  const standings = peers.map((peer) => standingOf(general, peer));
   return markdownTable(
     ["workload", ...Object.values(PEERS)],
     [

@@ -1,14 +1,16 @@
 /** The state of the machine before a measurement, and its description. */
 import { readFileSync, writeFileSync } from "node:fs";
+import { open } from "node:fs/promises";
 import { availableParallelism, cpus, release, tmpdir, totalmem } from "node:os";
 import { runOk } from "#test/support/harness.ts";
-import { STEP_TIMEOUT_MS, touchMemory } from "./workload.ts";
+import type { MountOptions, Round } from "./scenario.ts";
+import { STEP_TIMEOUT_MS } from "./workload.ts";
 
-/** Long enough for 20 of the kernel's ticks on each CPU. */
-const SAMPLE_MS = 200;
-const IDLE_BELOW_CPUS = 0.3;
-/** A machine that is still busy after this many samples has other work, which the paired rounds even out. */
-const SAMPLES_MAX = 10;
+/** Every turn waits for at least one sample, so it is short: five of the kernel's ticks on each CPU. */
+const SAMPLE_MS = 50;
+const IDLE_BELOW_CPUS = 0.5;
+/** A machine that is still busy after this many samples has other work, which the paired turns even out. */
+const SAMPLES_MAX = 40;
 const TICK_MS = 10;
 
 function busyMs(): number {
@@ -26,12 +28,22 @@ export async function settle(): Promise<void> {
   }
 }
 
-/** Also drops dentries and inodes. `bytes`: what the next workload moves. */
-export async function emptyPageCache(bytes = 0): Promise<void> {
+/** Makes a filesystem store what it has buffered, so that its timers do not fire in the next one's turn. */
+export async function flush(mountpoint: string): Promise<void> {
+  await using root = await open(mountpoint);
+  await root.sync();
+}
+
+/** Drops all clean pages, dentries and inodes of the machine. */
+export async function emptyPageCache(): Promise<void> {
   await settle();
   writeFileSync("/proc/sys/vm/drop_caches", "3");
-  // The data is cached once by a server or the local disk, and once by the mount.
-  if (bytes > 0) await touchMemory(Math.min(2 * bytes, totalmem() / 4));
+}
+
+/** Gives every contender a new mount and an empty page cache. */
+export async function coldMounts(round: Round, options?: MountOptions): Promise<void> {
+  await round.together(({ filesystem }) => filesystem.remount(options));
+  await emptyPageCache();
 }
 
 export function peakMemoryMib(pid: number): number {

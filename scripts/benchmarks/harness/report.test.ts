@@ -1,43 +1,76 @@
 import { expect, test } from "bun:test";
 import { chartOf } from "./chart.ts";
-import { comparisonOf, summaryOf, tableOf, withSections } from "./report.ts";
+import { comparisonOf, ratio, summaryOf, tableOf, withSections } from "./report.ts";
 import { pairedRatio } from "./results.ts";
 
 const MEASURED = {
   name: "table",
-  subjects: ["disk", "ours", "peer"],
+  base: "ours",
+  peers: ["disk", "peer"],
+  variants: [],
+  hasOnlyRatios: false,
   rows: [
-    { name: "read", unit: "MiB/s", values: { disk: [1000, 2000], ours: [500, 1000], peer: [125, 250] }, against: { ours: [400, 800] } },
-    { name: "write", unit: "MiB/s", values: { disk: [100, 100], ours: [5, 5], peer: [10, 10] }, against: {} },
+    {
+      name: "read",
+      unit: "MiB/s",
+      values: { disk: [1000, 2000, 900], ours: [500, 1000, 450], peer: [125, 1000, 225] },
+      against: { old: { ours: [400, 800, 360] } },
+    },
+    { name: "write", unit: "MiB/s", values: { disk: [100], ours: [5], peer: [10] }, against: {} },
     { name: "stage", unit: "files/s", values: { ours: [12_345, 12_345] }, against: {} },
   ],
 };
 
-test("a ratio pairs the values of each round", () => {
-  expect(pairedRatio([1, 20, 30], [10, 2, 30])).toBeCloseTo(1);
-  expect(pairedRatio([2, 80], [1, 10])).toBeCloseTo(4);
-  expect(pairedRatio([1, 2], undefined)).toBeNaN();
+test("a ratio pairs the values of each turn, so neither a drift of the machine nor one stalled turn moves it", () => {
+  const drift = [1, 3, 0.5, 2, 1.5];
+  const ours = drift.map((speed, turn) => (turn === 1 ? 0.01 : 2 * speed));
+  const { low, median, high } = pairedRatio(ours, drift);
+  for (const value of [low, median, high]) expect(value).toBeCloseTo(2);
 });
 
-test("a table has means and ratios to its first subject, and no figure for a subject that did not run", () => {
-  expect(tableOf(MEASURED).split("\n")).toEqual([
-    "| row | unit | disk | ours | peer | spread |",
-    "|---|---|--:|--:|--:|--:|",
-    "| read | MiB/s | 1,400 | 710 (0.51) | 180 (0.13) | 71 % |",
-    "| write | MiB/s | 100 | 5 (0.050) | 10 (0.10) | 0 % |",
-    "| stage | files/s |  | 12,300 |  | 0 % |",
+test("swapping the subjects inverts a ratio and its quartiles, and a subject that did not run has none", () => {
+  const [there, back] = [pairedRatio([1, 16], [1, 1]), pairedRatio([1, 1], [1, 16])];
+  expect([there.low, there.median, there.high, 1 / back.high, 1 / back.median, 1 / back.low].map(Math.round)).toEqual([2, 4, 8, 2, 4, 8]);
+  expect(pairedRatio([1, 2], undefined).median).toBeNaN();
+});
+
+test("a ratio has a third digit only between 1 and 2", () => {
+  expect([0.0421, 0.994, 0.996, 1.104, 1.996, 12.3, 99.7, 1234].map(ratio)).toEqual([
+    "0.042",
+    "0.99",
+    "1.00",
+    "1.10",
+    "2.0",
+    "12",
+    "100",
+    "1,200",
   ]);
 });
 
-test("a ratio is the quotient of the figures next to it, whatever the order of the rounds", () => {
-  const values = { disk: [264, 380, 250], ours: [304, 315, 190] };
-  const table = tableOf({ name: "table", subjects: ["disk", "ours"], rows: [{ name: "stat", unit: "/s", values, against: {} }] });
-  expect(table).toEndWith("| stat | /s | 290 | 260 (0.90) | 48 % |");
+test("a table has the base's median and its ratio to each peer, and nothing for a peer that did not run", () => {
+  expect(tableOf(MEASURED).split("\n")).toEqual([
+    "| row | unit | ours | ours ÷ disk | ours ÷ peer | turns |",
+    "|---|---|--:|--:|--:|--:|",
+    "| read | MiB/s | 500 | 0.50 (0.50–0.50) | 2.0 (1.41–2.8) | 3 |",
+    "| write | MiB/s | 5 | 0.050 (0.050–0.050) | 0.50 (0.50–0.50) | 1 |",
+    "| stage | files/s | 12,000 |  |  | 2 |",
+  ]);
+});
+
+test("a table of variants can leave out the base's figures", () => {
+  const rows = [{ name: "read", unit: "MiB/s", values: { ours: [100], tuned: [300] }, against: {} }];
+  expect(tableOf({ ...MEASURED, peers: [], variants: ["tuned"], hasOnlyRatios: true, rows }).split("\n")).toEqual([
+    "| row | unit | tuned ÷ ours | turns |",
+    "|---|---|--:|--:|",
+    "| read | MiB/s | 3.0 (3.0–3.0) | 1 |",
+  ]);
 });
 
 test("the summary counts losses, and the comparison names the other binary", () => {
-  expect(summaryOf(MEASURED, "ours").split("\n").slice(2)).toEqual(["| disk | 0.16 | 0 | 0 | 2 |", "| peer | 1.4 | 1 | 0 | 1 |"]);
-  expect(comparisonOf(MEASURED, "old")).toEndWith("| read | ours | MiB/s | 570 | 710 | 1.2 | 71 % |\n\ngeometric mean: 1.25");
+  expect(summaryOf(MEASURED).split("\n").slice(2)).toEqual(["| disk | 0.16 | 0 | 0 | 2 |", "| peer | 1.00 | 1 | 0 | 1 |"]);
+  expect(comparisonOf(MEASURED, ["old"])).toContain(
+    "| this build ÷ old |\n|---|---|---|--:|\n| read | ours | MiB/s | 1.25 (1.25–1.25) |\n",
+  );
 });
 
 test("the chart has a mark for each ratio, and one for each entry of its legend", () => {

@@ -1,36 +1,22 @@
 /** Results as Markdown. */
-import { geometricMean, type Measured, pairedRatio, spread } from "./results.ts";
+import { isMeasured, type Measured, meanOf, pairedRatio, type Quartiles, quartilesOf } from "./results.ts";
 
 /** A ratio between this and its inverse is within the noise of a shared machine, so the summary calls it neither a win nor a loss. */
 const EVEN_RATIO = 0.9;
-
-/** Below this spread, a third digit means something. */
-const PRECISE_SPREAD = 0.02;
 
 /** Nothing for a value that was not measured. */
 export function figure(value: number, digits = 2): string {
   return Number.isFinite(value) ? value.toLocaleString("en", { maximumSignificantDigits: digits }) : "";
 }
 
-function ratio(value: number): string {
-  return value >= 100 ? figure(value) : value.toPrecision(2);
+/** Two digits, and a third from 1 to 2, where the second one alone is a step of up to 10 %. Nothing for a ratio that was not measured. */
+export function ratio(value: number): string {
+  if (!Number.isFinite(value) || value >= 99.5) return figure(value);
+  return value >= 0.995 && value < 1.995 ? value.toFixed(2) : value.toPrecision(2);
 }
 
-/** The figures of one row, each with the quotient of the printed numbers, and their widest spread. */
-export function comparedFigures(samples: readonly (readonly number[] | undefined)[]): {
-  figures: string[];
-  ratios: string[];
-  spread: string;
-} {
-  const widest = Math.max(...samples.flatMap((values) => (values === undefined ? [] : [spread(values)])));
-  const digits = widest < PRECISE_SPREAD ? 3 : 2;
-  const rounded = samples.map((values) => Number(geometricMean(values).toPrecision(digits)));
-  const quotients = rounded.map((value) => value / (rounded[0] ?? Number.NaN));
-  return {
-    figures: rounded.map((value) => figure(value, digits)),
-    ratios: quotients.map((value) => (Number.isFinite(value) ? ratio(value) : "")),
-    spread: `${Math.round(100 * widest)} %`,
-  };
+export function withQuartiles(quartiles: Quartiles): string {
+  return isMeasured(quartiles) ? `${ratio(quartiles.median)} (${ratio(quartiles.low)}–${ratio(quartiles.high)})` : "";
 }
 
 /** The first `textColumns` are aligned to the left. */
@@ -40,47 +26,49 @@ export function markdownTable(head: readonly string[], lines: readonly (readonly
   return [line(head), alignment, ...lines.map(line)].join("\n");
 }
 
-export function tableOf({ subjects, rows }: Measured): string {
+/** Each row has the base's median, its ratio to each peer, and each variant's ratio to the base. */
+export function tableOf({ base, peers, variants, hasOnlyRatios, rows }: Measured): string {
+  const figures = hasOnlyRatios ? [] : [base];
+  const pairs = [...peers.map((peer) => [base, peer] as const), ...variants.map((variant) => [variant, base] as const)];
   const lines = rows.map(({ name, unit, values }) => {
-    const { figures, ratios, spread } = comparedFigures(subjects.map((subject) => values[subject]));
-    return [name, unit, ...figures.map((text, i) => (i === 0 || ratios[i] === "" ? text : `${text} (${ratios[i]})`)), spread];
+    // A row that only a variant has run would otherwise have no figure at all.
+    const cellOf = ([these, those]: readonly [string, string]): string =>
+      base in values ? withQuartiles(pairedRatio(values[these], values[those])) : figure(quartilesOf(values[these]).median);
+    const turns = Object.values(values)[0]?.length ?? 0;
+    return [name, unit, ...figures.map((subject) => figure(quartilesOf(values[subject]).median)), ...pairs.map(cellOf), String(turns)];
   });
-  return markdownTable(["row", "unit", ...subjects, "spread"], lines, 2);
+  return markdownTable(["row", "unit", ...figures, ...pairs.map((pair) => pair.join(" ÷ ")), "turns"], lines, 2);
 }
 
-/** How `subject` compares with `peer` in the rows that both ran: the mean ratio, and the number of rows with each outcome. */
-export function standingOf(
-  { rows }: Measured,
-  subject: string,
-  peer: string,
-): { mean: string; faster: number; even: number; slower: number } {
-  const ratios = rows.map(({ values }) => pairedRatio(values[subject], values[peer])).filter((value) => !Number.isNaN(value));
-  const faster = ratios.filter((value) => value > 1 / EVEN_RATIO).length;
-  const slower = ratios.filter((value) => value < EVEN_RATIO).length;
-  return { mean: ratio(geometricMean(ratios)), faster, even: ratios.length - faster - slower, slower };
+/** How the base compares with `peer` in the rows that both ran: the mean ratio, and the number of rows with each outcome. */
+export function standingOf({ base, rows }: Measured, peer: string): { mean: string; faster: number; even: number; slower: number } {
+  const ratios = rows.map(({ values }) => pairedRatio(values[base], values[peer])).filter(isMeasured);
+  const faster = ratios.filter(({ median }) => median > 1 / EVEN_RATIO).length;
+  const slower = ratios.filter(({ median }) => median < EVEN_RATIO).length;
+  return { mean: ratio(meanOf(ratios).median), faster, even: ratios.length - faster - slower, slower };
 }
 
-export function summaryOf(measured: Measured, subject: string): string {
-  const lines = measured.subjects
-    .filter((peer) => peer !== subject)
-    .map((peer) => {
-      const { mean, faster, even, slower } = standingOf(measured, subject, peer);
-      return [peer, mean, ...[faster, even, slower].map(String)];
-    });
-  return markdownTable([`${subject} compared with`, "geometric mean", "rows faster", "within 10 %", "slower"], lines);
+export function summaryOf(measured: Measured): string {
+  const lines = measured.peers.map((peer) => {
+    const { mean, faster, even, slower } = standingOf(measured, peer);
+    return [peer, mean, ...[faster, even, slower].map(String)];
+  });
+  return markdownTable([`${measured.base} compared with`, "geometric mean", "rows faster", "within 10 %", "slower"], lines);
 }
 
-/** The binary under test next to the one that --against names. */
-export function comparisonOf({ rows }: Measured, other: string): string {
-  const pairs = rows.flatMap(({ name, unit, values, against }) =>
-    Object.entries(against).map(([subject, those]) => ({ names: [name, subject, unit], these: values[subject], those })),
+/** The binary under test as a ratio to each one that --against names. */
+export function comparisonOf({ base, variants, rows }: Measured, others: readonly string[]): string {
+  const lines = rows.flatMap(({ name, unit, values, against }) =>
+    [base, ...variants]
+      .filter((subject) => subject in values)
+      .map((subject) => [
+        name,
+        subject,
+        unit,
+        ...others.map((other) => withQuartiles(pairedRatio(values[subject], against[other]?.[subject]))),
+      ]),
   );
-  const lines = pairs.map(({ names, these, those }) => {
-    const { figures, ratios, spread } = comparedFigures([those, these]);
-    return [...names, ...figures, ratios[1] ?? "", spread];
-  });
-  const mean = geometricMean(pairs.map(({ these, those }) => pairedRatio(these, those)));
-  return `${markdownTable(["row", "subject", "unit", other, "this build", "ratio", "spread"], lines, 3)}\n\ngeometric mean: ${mean.toFixed(2)}`;
+  return markdownTable(["row", "subject", "unit", ...others.map((other) => `this build ÷ ${other}`)], lines, 3);
 }
 
 /** Replaces the text between `<!-- NAME -->` and `<!-- end -->` for each name. @throws Error if the document lacks one */

@@ -1,20 +1,32 @@
 /** Measured values, and the statistics of them. */
 import type { Row } from "./scenario.ts";
 
-/** One value for each round, by subject. */
-type Samples = Record<string, readonly number[]>;
+/** One value for each turn, by subject. The values at one index were measured within seconds of each other. */
+export type Samples = Record<string, readonly number[]>;
 
 export interface RowResult extends Row {
   readonly values: Samples;
-  /** Of the binary that --against names. */
-  readonly against: Samples;
+  /** The values of the binaries that --against names, by their labels. */
+  readonly against: Record<string, Samples>;
 }
 
 export interface Measured {
   readonly name: string;
-  /** Ratios are to the first. */
-  readonly subjects: readonly string[];
+  /** The subject whose figures are printed. Every other subject has only ratios. */
+  readonly base: string;
+  /** The other filesystems, and the other configurations of kiseki. */
+  readonly peers: readonly string[];
+  readonly variants: readonly string[];
+  /** Whether the base's figures are left out, because another table has those of the same workloads. */
+  readonly hasOnlyRatios: boolean;
   readonly rows: readonly RowResult[];
+}
+
+/** A median with its quartiles. All three are NaN if there are no values. */
+export interface Quartiles {
+  readonly low: number;
+  readonly median: number;
+  readonly high: number;
 }
 
 /** Only the rows in which more is better. */
@@ -22,17 +34,29 @@ export function speedsOf(table: Measured): Measured {
   return { ...table, rows: table.rows.filter(({ unit }) => unit.endsWith("/s")) };
 }
 
-/** NaN without values. Unlike a median, the mean of the ratios within each round equals the ratio of the means. */
-export function geometricMean(values: readonly number[] = []): number {
-  return Math.exp(values.reduce((sum, value) => sum + Math.log(value), 0) / values.length);
+export function quartilesOf(values: readonly number[] = []): Quartiles {
+  const sorted = values.toSorted((a, b) => a - b);
+  const at = (fraction: number): number => {
+    const position = fraction * (sorted.length - 1);
+    const [below = Number.NaN, above = Number.NaN] = [sorted[Math.floor(position)], sorted[Math.ceil(position)]];
+    return below + (above - below) * (position % 1);
+  };
+  return { low: at(0.25), median: at(0.5), high: at(0.75) };
 }
 
-/** The mean of the ratios within each round. NaN if either did not run. */
-export function pairedRatio(these: readonly number[] = [], those: readonly number[] = []): number {
-  return geometricMean(these) / geometricMean(those);
+/** The quartiles of the ratios within each turn. They are taken of logarithms, so that swapping the subjects gives the inverse. */
+export function pairedRatio(these: readonly number[] = [], those: readonly number[] = []): Quartiles {
+  const logs = these.length === those.length ? these.map((value, turn) => Math.log(value / (those[turn] ?? Number.NaN))) : [];
+  const { low, median, high } = quartilesOf(logs);
+  return { low: Math.exp(low), median: Math.exp(median), high: Math.exp(high) };
 }
 
-/** From the lowest to the highest value, as a part of the mean. */
-export function spread(values: readonly number[] = []): number {
-  return (Math.max(...values) - Math.min(...values)) / geometricMean(values);
+export function isMeasured({ median }: Quartiles): boolean {
+  return !Number.isNaN(median);
+}
+
+/** The geometric means of the rows' medians, and of their quartiles. */
+export function meanOf(ratios: readonly Quartiles[]): Quartiles {
+  const mean = (key: keyof Quartiles): number => Math.exp(ratios.reduce((sum, ratio) => sum + Math.log(ratio[key]), 0) / ratios.length);
+  return { low: mean("low"), median: mean("median"), high: mean("high") };
 }

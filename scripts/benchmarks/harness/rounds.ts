@@ -1,51 +1,82 @@
-/** Runs a table in paired rounds: every subject once in each, in alternating order, so that the machine's load affects them equally. */
+/**
+ * Runs a table. A shared machine's speed drifts within seconds, so all subjects stay mounted and take many short turns at each row. The
+ * values of one turn are then comparable.
+ */
 import { cleanUp, KISEKI } from "#test/support/harness.ts";
-import type { Measured, RowResult } from "./results.ts";
-import type { Round, Scenario, Subject, Table } from "./scenario.ts";
+import { flush, settle } from "./machine.ts";
+import type { Measured, RowResult, Samples } from "./results.ts";
+import type { Contender, Round, Scenario, Subject, Table } from "./scenario.ts";
+import { touchMemory } from "./workload.ts";
 
 export interface Plan {
-  readonly rounds: number;
+  /** The number of rounds of every scenario, or null for each scenario's own. */
+  readonly rounds: number | null;
   /** A factor for the size of all data. */
   readonly size: number;
   readonly hasPeers: boolean;
-  /** Another binary of kiseki, to run every subject of kiseki with too. */
-  readonly against: string | null;
+  /** The paths of other binaries of kiseki, by their labels. Every subject of kiseki runs with each of them too. */
+  readonly against: Readonly<Record<string, string>>;
 }
 
-/** In which order the contenders run in a round. */
-export function alternating<T>(contenders: readonly T[], round: number): readonly T[] {
-  return round % 2 === 0 ? contenders : contenders.toReversed();
+/** The order of the contenders in a turn. Each gets every place equally often, and precedes each other one in half of the turns. */
+export function inOrder<T>(contenders: readonly T[], turn: number): readonly T[] {
+  const first = Math.floor(turn / 2) % contenders.length;
+  const rotated = [...contenders.slice(first), ...contenders.slice(0, first)];
+  return turn % 2 === 0 ? rotated : rotated.toReversed();
+}
+
+function roundOf(contenders: readonly Contender[], number: number): Round {
+  const all = contenders.map((contender) => ({ ...contender, number }));
+  // The nth step of each round continues the sequence of orders, so that every row sees all of them.
+  let turn = number;
+  return {
+    number,
+    async together(step) {
+      // A failure must not end the filesystems under the steps that still run.
+      for (const outcome of await Promise.allSettled(all.map(step))) if (outcome.status === "rejected") throw outcome.reason;
+    },
+    async inTurn(step, bytes = 0) {
+      for (const contender of inOrder(all, turn++)) {
+        await settle();
+        // The data is cached once by a server or the local disk, and once by the mount.
+        if (bytes > 0) await touchMemory(2 * contender.scaled(bytes));
+        await step(contender);
+        await flush(contender.filesystem.path);
+      }
+    },
+  };
 }
 
 async function runScenario(scenario: Scenario, subjects: readonly Subject[], plan: Plan): Promise<RowResult[]> {
   const results: RowResult[] = scenario.rows.map((row) => ({ ...row, values: {}, against: {} }));
-  const contenders: Omit<Round, "number">[] = [];
-  const add = async (subject: Subject, binary: string, side: "values" | "against"): Promise<void> => {
+  const contenders: Contender[] = [];
+  const scaled = (count: number): number => Math.ceil(count * plan.size);
+  const add = async (subject: Subject, binary: string, other: string | null): Promise<void> => {
     const record = (name: string, value: number): void => {
       const result = results.find((row) => row.name === name);
       if (result === undefined) throw new Error(`${name} is not a row of its scenario`);
-      result[side][subject.name] = [...(result[side][subject.name] ?? []), value];
-      console.error(`${name}, ${subject.name}${side === "against" ? ", other binary" : ""}: ${value.toFixed(1)} ${result.unit}`);
+      const samples: Samples = other === null ? result.values : (result.against[other] ?? {});
+      samples[subject.name] = [...(samples[subject.name] ?? []), value];
+      if (other !== null) result.against[other] = samples;
+      console.error(`${name}, ${subject.name}${other === null ? "" : ` (${other})`}: ${value.toFixed(1)} ${result.unit}`);
     };
-    const scaled = (count: number): number => Math.ceil(count * plan.size);
-    const contender = { filesystem: await subject.start(binary), scaled, record };
-    await scenario.prepare?.({ ...contender, number: 0 });
-    contenders.push(contender);
+    contenders.push({ filesystem: await subject.start(binary), scaled, record, number: 0 });
   };
   for (const subject of subjects) {
-    if (subject.isKiseki || plan.hasPeers) await add(subject, KISEKI, "values");
-    if (subject.isKiseki && plan.against !== null) await add(subject, plan.against, "against");
+    if (subject.isKiseki || plan.hasPeers) await add(subject, KISEKI, null);
+    if (subject.isKiseki) for (const [other, binary] of Object.entries(plan.against)) await add(subject, binary, other);
   }
-  for (let number = 0; number < plan.rounds; number++)
-    for (const contender of alternating(contenders, number)) await scenario.round({ ...contender, number });
+  await scenario.prepare?.(roundOf(contenders, 0));
+  for (let number = 0; number < (plan.rounds ?? scenario.rounds); number++) await scenario.round(roundOf(contenders, number));
   return results;
 }
 
 /** Each scenario gets new filesystems, so that its result does not depend on those before it. */
-export async function runTable(table: Table, plan: Plan): Promise<Measured> {
+export async function runTable({ name, subjects, scenarios, hasOnlyRatios = false }: Table, plan: Plan): Promise<Measured> {
   const rows: RowResult[] = [];
-  for (const scenario of table.scenarios)
-    rows.push(...(await runScenario(scenario, scenario.subjects ?? table.subjects, plan).finally(cleanUp)));
-  const subjects = table.subjects.map(({ name }) => name).filter((name) => rows.some(({ values }) => name in values));
-  return { name: table.name, subjects, rows };
+  for (const scenario of scenarios) rows.push(...(await runScenario(scenario, scenario.subjects ?? subjects, plan).finally(cleanUp)));
+  const ran = subjects.filter((subject) => rows.some(({ values }) => subject.name in values));
+  const [base = "", ...variants] = ran.filter(({ isKiseki }) => isKiseki).map((subject) => subject.name);
+  const peers = ran.filter(({ isKiseki }) => !isKiseki).map((subject) => subject.name);
+  return { name, base, peers, variants, hasOnlyRatios, rows };
 }

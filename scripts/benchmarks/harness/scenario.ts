@@ -50,29 +50,49 @@ export interface Row {
   readonly unit: string;
 }
 
-export interface Round {
+/** One subject with one binary, in one round. */
+export interface Contender {
   readonly filesystem: Filesystem;
-  /** Differs in each round, and counts from 0. */
+  /** The round's number, which counts from 0. */
   readonly number: number;
   /** Applies --size to a count. */
   scaled(count: number): number;
   record(row: string, value: number): void;
 }
 
+/** A scenario's round runs each of its steps on all contenders, before it starts the next step. */
+export interface Round {
+  /** The round's number, which counts from 0. */
+  readonly number: number;
+  /** Runs a step that is not timed on all contenders at once. */
+  together(step: (contender: Contender) => Promise<unknown>): Promise<void>;
+  /** Runs a timed step on one contender after the other, each on an idle machine. `bytes`: the data that it moves at full size. */
+  inTurn(step: (contender: Contender) => Promise<unknown>, bytes?: number): Promise<void>;
+}
+
 export interface Scenario {
   readonly rows: readonly Row[];
   /** Default: all of the table's. */
   readonly subjects?: readonly Subject[];
-  /** Runs for each subject before the rounds. */
+  /** The number of rounds, unless --rounds gives one. The README's rows get the most, and slow scenarios the fewest. */
+  readonly rounds: number;
+  /** Runs before the rounds. */
   prepare?(round: Round): Promise<void>;
   round(round: Round): Promise<void>;
 }
 
 export interface Table {
   readonly name: string;
-  /** Ratios are to the first. */
+  /** The first subject that runs kiseki is the base of all ratios. */
   readonly subjects: readonly Subject[];
+  /** Whether the base's figures are left out, because another table has those of the same workloads. */
+  readonly hasOnlyRatios?: boolean;
   readonly scenarios: readonly Scenario[];
+}
+
+/** The rounds of a scenario in which each contender runs everything in one turn. */
+export function wholeTurns(rounds: number, turn: (contender: Contender) => Promise<void>): Pick<Scenario, "rounds" | "round"> {
+  return { rounds, round: (round) => round.inTurn(turn) };
 }
 
 export function rowsOf(unit: string, ...names: string[]): Row[] {

@@ -1,6 +1,6 @@
 /* The applications of the benchmarks. Each prints its seconds, and fails if it reads a wrong byte.
  *
- *   workload create|read|epoch|stat|list|rename|unlink DIRECTORY SEED BYTES FILES FILES_PER_DIRECTORY PROCESSES
+ *   workload create|read|epoch|stat|list|rename|unlink DIRECTORY SEED BYTES FILES FILES_PER_DIRECTORY PROCESSES [PART PARTS]
  *   workload write|stream|direct|mmap FILE SEED BYTES
  *   workload random-read|random-write|append|synced-append FILE SEED BYTES CALLS
  *   workload shared-file-write|shared-file-read FILE SEED BYTES RECORDS RANK RANKS
@@ -29,7 +29,7 @@ enum { PAGE = 4096, WORD = 8, PAGE_WORDS = PAGE / WORD, BUFFER = 1 << 20, NOISE_
 static uint64_t noise[NOISE_PAGES][PAGE_WORDS];
 static _Alignas(PAGE) uint64_t buffer[BUFFER / WORD];
 static const char *operation, *target;
-static long seed, bytes, count, files_per_directory, processes, rank, ranks;
+static long seed, bytes, count, files_per_directory, processes, rank, ranks, part, parts = 1;
 
 static int is(const char *name) { return strcmp(operation, name) == 0; }
 static long smaller(long a, long b) { return a < b ? a : b; }
@@ -177,15 +177,16 @@ static void visit_file(long file) {
   }
 }
 
-/* The processes share the files of an epoch, and otherwise the directories. */
+/* The processes share the files of an epoch, and otherwise the directories. All parts of an epoch follow one order. */
 static void visit_dataset(void) {
+  srandom(seed);
   long *order = order_of(count, is("epoch")), run = is("epoch") ? 1 : files_per_directory;
   if (is("create") && mkdir(target, 0755) != 0) err(1, "%s", target);
   for (long process = 0; process < processes; process++) {
     pid_t pid = fork();
     if (pid < 0) err(1, "fork");
     if (pid > 0) continue;
-    for (long i = 0; i < count; i++)
+    for (long i = count * part / parts; i < count * (part + 1) / parts; i++)
       if (i / run % processes == process) visit_file(order[i]);
     exit(0);
   }
@@ -233,11 +234,11 @@ static void touch_memory(void) {
 }
 
 int main(int argc, char **argv) {
-  if (argc < 5 || argc > 8) errx(2, "usage: see the top of workload.c");
+  if (argc < 5 || argc > 10) errx(2, "usage: see the top of workload.c");
   operation = argv[1];
   target = argv[2];
   int is_shared = strstr(operation, "shared-") == operation;
-  long *numbers[] = {&seed, &bytes, &count, is_shared ? &rank : &files_per_directory, is_shared ? &ranks : &processes};
+  long *numbers[] = {&seed, &bytes, &count, is_shared ? &rank : &files_per_directory, is_shared ? &ranks : &processes, &part, &parts};
   for (int i = 3; i < argc; i++) *numbers[i - 3] = atol(argv[i]);
   for (long i = 0; i < NOISE_PAGES * PAGE_WORDS; i++) noise[i / PAGE_WORDS][i % PAGE_WORDS] = mix(i + 1);
   memset(buffer, 0, BUFFER);

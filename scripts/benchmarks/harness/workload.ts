@@ -1,7 +1,8 @@
 /** Runs the applications of workload.c, and other programs. Each function returns seconds. */
-import { existsSync } from "node:fs";
+import { totalmem } from "node:os";
 import { join } from "node:path";
-import { runOk, tempDirectory } from "#test/support/harness.ts";
+import { maxOf } from "#common/arrays.ts";
+import { runOk } from "#test/support/harness.ts";
 
 /** Only ends a run that hangs. Creating ten million files takes most of an hour. */
 export const STEP_TIMEOUT_MS = 4 * 3_600_000;
@@ -35,19 +36,13 @@ export interface Shared {
 
 export type SharedOperation = `shared-${"file-write" | "file-read" | "create" | "stat" | "read" | "unlink"}`;
 
-let program = "";
-
-async function compile(): Promise<void> {
-  // Each scenario ends with cleanUp(), which removes the program.
-  if (!existsSync(program)) {
-    program = join(tempDirectory("workload-"), "workload");
-    await runOk("gcc", ["-O3", "-march=native", "-o", program, join(import.meta.dir, "workload.c")]);
-  }
-}
+const PROGRAM = join(import.meta.dir, "../../../dist/bench-workload");
+let compiled: Promise<string> | null = null;
 
 async function workload(...words: (string | number)[]): Promise<number> {
-  await compile();
-  return Number(await runOk(program, words.map(String), { timeoutMs: STEP_TIMEOUT_MS }));
+  compiled ??= runOk("gcc", ["-O3", "-march=native", "-o", PROGRAM, join(import.meta.dir, "workload.c")]);
+  await compiled;
+  return Number(await runOk(PROGRAM, words.map(String), { timeoutMs: STEP_TIMEOUT_MS }));
 }
 
 /** "unlink" removes the names that "rename" gave. */
@@ -59,6 +54,12 @@ export function onDataset(
   return workload(operation, path, seed, fileBytes, files, filesPerDirectory, processes);
 }
 
+/** Reads one of `parts` consecutive parts of an epoch, which counts from 0. */
+export function epochPart(dataset: Dataset, processes: number, part: number, parts: number): Promise<number> {
+  const { path, seed, files, fileBytes, filesPerDirectory } = dataset;
+  return workload("epoch", path, seed, fileBytes, files, filesPerDirectory, processes, part, parts);
+}
+
 export function onFile(
   operation: "write" | "stream" | "direct" | "mmap" | "random-read" | "random-write" | "append" | "synced-append",
   { path, seed, bytes }: LargeFile,
@@ -67,22 +68,23 @@ export function onFile(
   return workload(operation, path, seed, bytes, calls);
 }
 
-/** From the start of the first rank to the end of the last. */
+/** The seconds of the slowest rank. */
 export async function onShared(operation: SharedOperation, { paths, seed, itemBytes, itemsPerRank }: Shared): Promise<number> {
-  await compile();
-  const startMs = performance.now();
-  await Promise.all(paths.map((path, rank) => workload(operation, path, seed, itemBytes, itemsPerRank, rank, paths.length)));
-  return (performance.now() - startMs) / 1_000;
+  return maxOf(await Promise.all(paths.map((path, rank) => workload(operation, path, seed, itemBytes, itemsPerRank, rank, paths.length))));
 }
 
 /** A hypervisor may have taken back free memory, and its first use would be timed as the filesystem's. */
 export function touchMemory(bytes: number): Promise<number> {
-  return workload("touch", "-", 0, bytes);
+  return workload("touch", "-", 0, Math.floor(Math.min(bytes, totalmem() / 4)));
+}
+
+export async function secondsOf(work: () => Promise<unknown>): Promise<number> {
+  const startMs = performance.now();
+  await work();
+  return (performance.now() - startMs) / 1_000;
 }
 
 /** `words` are $1 and so on. */
-export async function shell(script: string, ...words: string[]): Promise<number> {
-  const startMs = performance.now();
-  await runOk("bash", ["-euo", "pipefail", "-c", script, "bench", ...words], { timeoutMs: STEP_TIMEOUT_MS });
-  return (performance.now() - startMs) / 1_000;
+export function shell(script: string, ...words: string[]): Promise<number> {
+  return secondsOf(() => runOk("bash", ["-euo", "pipefail", "-c", script, "bench", ...words], { timeoutMs: STEP_TIMEOUT_MS }));
 }

@@ -6,8 +6,9 @@ import { TestCluster } from "#test/support/cluster/test-cluster.ts";
 import { TestNetwork } from "#test/support/cluster/test-network.ts";
 import { KISEKI, runOk, TestMount } from "#test/support/harness.ts";
 import { issueGrantFile } from "#test/support/node/grants.ts";
-import { comparedFigures, markdownTable } from "../harness/report.ts";
-import { alternating } from "../harness/rounds.ts";
+import { figure, markdownTable, ratio } from "../harness/report.ts";
+import { pairedRatio, quartilesOf } from "../harness/results.ts";
+import { inOrder } from "../harness/rounds.ts";
 import { moveFiles, SMALL_FILE_BYTES, SMALL_FILE_THREADS } from "./move-files.ts";
 
 const LINK_MBIT = 100;
@@ -77,10 +78,11 @@ export async function benchBandwidth(): Promise<string> {
     const samples = sites.map((site) => ({ site, r: [] as number[], w: [] as number[] }));
     for (let round = 0; round < ROUNDS; round++)
       for (const mode of ["w", "r"] as const)
-        for (const sample of alternating(samples, round)) sample[mode].push(await rate(sample.site, workload, mode, `${number}-${round}`));
+        for (const sample of inOrder(samples, round)) sample[mode].push(await rate(sample.site, workload, mode, `${number}-${round}`));
     for (const mode of ["r", "w"] as const) {
-      const { figures, ratios } = comparedFigures(samples.map((sample) => sample[mode]));
-      lines.push([workload.name, mode === "r" ? "read" : "write", ...figures, ratios[1] ?? ""]);
+      const [one, several] = samples.map((sample) => sample[mode]);
+      const figures = [one, several].map((values) => figure(quartilesOf(values).median));
+      lines.push([workload.name, mode === "r" ? "read" : "write", ...figures, ratio(pairedRatio(several, one).median)]);
     }
   }
   return markdownTable([`links of ${LINK_MBIT} Mbit/s`, "", "1 node, MiB/s", `${NODES} nodes, MiB/s`, "ratio"], lines, 2);

@@ -1,90 +1,73 @@
-/** The cost of an encrypted pool, and the gain of passthrough, compared with a plaintext pool that the mount process reads. */
+/** The gain of a plaintext pool, and of passthrough, compared with the default of an encrypted pool. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { emptyPageCache } from "../harness/machine.ts";
-import { type Round, rowsOf, type Scenario, type Subject, type Table } from "../harness/scenario.ts";
-import { type Dataset, type LargeFile, onDataset, onFile } from "../harness/workload.ts";
-import { mainThreadMicroseconds } from "../scaling/cpu-time.ts";
+import { type Contender, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type LargeFile, onFile, secondsOf } from "../harness/workload.ts";
+import { livingThreadsMicroseconds } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
+import { createSample, inParts, PICTURES, type Sample, TEXTS } from "./epochs.ts";
 
-const SAMPLES = { "4k": { fileBytes: 4_096, files: 16_000 }, "110k": { fileBytes: 110_000, files: 3_000 } };
-type Sample = keyof typeof SAMPLES;
-const FILES_PER_DIRECTORY = 500;
-/** As in the tables of training jobs and of a mount's CPU time. */
-const READERS = 8;
-const CPU_READERS = 16;
-/** Twice the default L1. */
-const STREAM_MIB = 512;
+const ENCRYPTED = kisekiSubject("encrypted");
+const PLAINTEXT = kisekiSubject("plaintext", { mount: ["cache_encryption=off", "nopassthrough"] });
+const PASSTHROUGH = kisekiSubject("passthrough", { mount: ["cache_encryption=off"] });
+const STREAM_MIB = 128;
 
-function bothForms(...options: string[]): Subject[] {
-  return [
-    kisekiSubject("plaintext", { mount: ["cache_encryption=off", "nopassthrough", ...options] }),
-    kisekiSubject("encrypted", { mount: options }),
-  ];
+/** Returns the result of `work`, and the CPU time that the mount process has taken meanwhile. */
+async function withMicroseconds<T>({ filesystem }: Contender, work: () => Promise<T>): Promise<[T, number]> {
+  const pid = await filesystem.pid?.();
+  if (pid === undefined) throw new Error("only kiseki's CPU time can be measured");
+  const before = livingThreadsMicroseconds(pid);
+  return [await work(), livingThreadsMicroseconds(pid) - before];
 }
 
-function datasetOf({ filesystem, scaled }: Round, sample: Sample): Dataset {
-  const { fileBytes, files } = SAMPLES[sample];
-  return { path: join(filesystem.path, sample), seed: 0, fileBytes, files: scaled(files), filesPerDirectory: FILES_PER_DIRECTORY };
-}
-
-/** `measure` gets a dataset that was just staged on a new mount of a snapshot. */
-function onStaged(sample: Sample, measure: (round: Round, dataset: Dataset) => Promise<void>): Pick<Scenario, "prepare" | "round"> {
+function epoch(sample: Sample): Scenario {
+  const row = `pool-epoch-${sample.name}`;
   return {
-    prepare: async (round) => void (await onDataset("create", datasetOf(round, sample), READERS)),
+    rows: [...rowsOf("files/s", row), ...rowsOf("us/file", `${row}-cpu`)],
+    subjects: [ENCRYPTED, PLAINTEXT],
+    rounds: 3,
+    prepare: (round) => createSample(round, sample),
     async round(round) {
-      const dataset = datasetOf(round, sample);
-      await round.filesystem.remount({ snapshot: true, cacheOnDisk: true });
-      await round.filesystem.stage?.(sample);
-      await emptyPageCache(dataset.files * dataset.fileBytes);
-      await measure(round, dataset);
+      await round.together(async ({ filesystem }) => {
+        await filesystem.remount({ snapshot: true, cacheOnDisk: true });
+        await filesystem.stage?.(sample.name);
+      });
+      await inParts(round, sample, async (contender, read) => {
+        const [{ files, seconds }, microseconds] = await withMicroseconds(contender, read);
+        contender.record(row, files / seconds);
+        contender.record(`${row}-cpu`, microseconds / files);
+      });
     },
   };
 }
 
-function epoch(sample: Sample): Scenario {
-  const row = `pool-epoch-${sample}`;
-  return {
-    rows: rowsOf("files/s", row),
-    subjects: bothForms(),
-    ...onStaged(sample, async ({ record }, dataset) => record(row, dataset.files / (await onDataset("epoch", dataset, READERS)))),
-  };
-}
-
-const mainThread: Scenario = {
-  rows: rowsOf("us/file", "pool-main-thread-110k"),
-  subjects: bothForms("transfer_workers=4"),
-  ...onStaged("110k", async ({ filesystem, record }, dataset) => {
-    const pid = await filesystem.pid?.();
-    if (pid === undefined) throw new Error("only kiseki's CPU time can be measured");
-    const before = mainThreadMicroseconds(pid);
-    await onDataset("epoch", dataset, CPU_READERS);
-    record("pool-main-thread-110k", (mainThreadMicroseconds(pid) - before) / dataset.files);
-  }),
-};
-
-function fileOf({ filesystem, scaled }: Round): LargeFile {
+function fileOf({ filesystem, scaled }: Contender): LargeFile {
   return { path: join(filesystem.path, "stream"), seed: 0, bytes: scaled(STREAM_MIB) * MIB };
 }
 
 const stream: Scenario = {
-  rows: rowsOf("MiB/s", "pool-stream", "pool-staging"),
-  prepare: async (round) => void (await onFile("write", fileOf(round))),
+  rows: [...rowsOf("MiB/s", "pool-staging", "pool-stream"), ...rowsOf("us/MiB", "pool-stream-cpu")],
+  rounds: 12,
+  prepare: (round) => round.together((contender) => onFile("write", fileOf(contender))),
   async round(round) {
-    const { filesystem, record } = round;
-    const file = fileOf(round);
-    const mib = file.bytes / MIB;
-    await filesystem.remount({ cacheOnDisk: true });
-    const startMs = performance.now();
-    await filesystem.stage?.("stream");
-    record("pool-staging", (1_000 * mib) / (performance.now() - startMs));
-    await emptyPageCache(file.bytes);
-    record("pool-stream", mib / (await onFile("stream", file)));
+    await round.together(({ filesystem }) => filesystem.remount({ cacheOnDisk: true }));
+    await round.inTurn(async ({ filesystem, scaled, record }) => {
+      record("pool-staging", scaled(STREAM_MIB) / (await secondsOf(async () => await filesystem.stage?.("stream"))));
+    }, STREAM_MIB * MIB);
+    await emptyPageCache();
+    await round.inTurn(async (contender) => {
+      const { scaled, record } = contender;
+      const [seconds, microseconds] = await withMicroseconds(contender, () => onFile("stream", fileOf(contender)));
+      record("pool-stream", scaled(STREAM_MIB) / seconds);
+      record("pool-stream-cpu", microseconds / scaled(STREAM_MIB));
+    }, STREAM_MIB * MIB);
   },
 };
 
 export const CACHE_ENCRYPTION: Table = {
   name: "cache-encryption",
-  subjects: [...bothForms(), kisekiSubject("passthrough", { mount: ["cache_encryption=off"] })],
-  scenarios: [epoch("4k"), epoch("110k"), mainThread, stream],
+  subjects: [ENCRYPTED, PLAINTEXT, PASSTHROUGH],
+  hasOnlyRatios: true,
+  scenarios: [epoch(TEXTS), epoch(PICTURES), stream],
 };

@@ -3,7 +3,7 @@ import { statfsSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { supervisorProcesses } from "#test/support/mount/mount-processes.ts";
-import { type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Filesystem, rowsOf, type Scenario, type Table, wholeTurns } from "../harness/scenario.ts";
 import { onFile } from "../harness/workload.ts";
 import { livingThreadsMicroseconds } from "../scaling/cpu-time.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
@@ -11,6 +11,7 @@ import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
 /** Bun collects garbage every second until a heap has been unchanged for 30 s. */
 const SETTLE_MS = 40_000;
 const MEASURE_MS = 20_000;
+const ROUNDS = 3;
 /** Longer than the request loop stays awake. */
 const PAUSE_MS = 3_000;
 const FIRST_REQUESTS = 7;
@@ -31,7 +32,7 @@ async function firstRequestMicroseconds({ path }: Filesystem): Promise<number> {
 
 const idle: Scenario = {
   rows: [...rowsOf("us/s", "idle-mount", "idle-supervisor"), ...rowsOf("us", "idle-first-statfs")],
-  async round({ filesystem, number, record }) {
+  ...wholeTurns(ROUNDS, async ({ filesystem, number, record }) => {
     await onFile("write", { path: join(filesystem.path, `used-${number}`), seed: number, bytes: FILE_BYTES });
     const [mount, [supervisor]] = [await filesystem.pid?.(), supervisorProcesses(filesystem.path)];
     if (mount === undefined || supervisor === undefined) throw new Error("only kiseki's CPU time can be measured");
@@ -41,7 +42,7 @@ const idle: Scenario = {
     record("idle-mount", (livingThreadsMicroseconds(mount) - before.mount) / (MEASURE_MS / 1_000));
     record("idle-supervisor", (livingThreadsMicroseconds(supervisor) - before.supervisor) / (MEASURE_MS / 1_000));
     record("idle-first-statfs", await firstRequestMicroseconds(filesystem));
-  },
+  }),
 };
 
 export const IDLE: Table = { name: "idle", subjects: [KISEKI_DEFAULT], scenarios: [idle] };

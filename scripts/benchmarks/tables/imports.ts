@@ -3,17 +3,18 @@ import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { tempDirectory } from "#test/support/harness.ts";
 import { settle } from "../harness/machine.ts";
-import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { rowsOf, type Scenario, type Table, wholeTurns } from "../harness/scenario.ts";
 import { onDataset, shell } from "../harness/workload.ts";
 import { kisekiOnS3, kisekiSubject } from "../subjects/kiseki.ts";
 
 const STORE_LATENCY_MS = 20;
+const ROUNDS = 3;
 
 /** The source is in the page cache. The time includes the start of the command, and ends when the copy is durable. */
 function importOf(row: string, unit: "files/s" | "MiB/s", count: number, fileBytes: number): Scenario {
   return {
     rows: rowsOf(unit, row),
-    async round({ filesystem, number, scaled, record }) {
+    ...wholeTurns(ROUNDS, async ({ filesystem, number, scaled, record }) => {
       const source = {
         path: join(tempDirectory("import-"), "tree"),
         seed: number,
@@ -31,7 +32,7 @@ function importOf(row: string, unit: "files/s" | "MiB/s", count: number, fileByt
       await onDataset("read", { ...source, path: join(filesystem.path, name) });
       await filesystem.remount();
       await shell('rm -r "$1"', source.path);
-    },
+    }),
   };
 }
 

@@ -1,11 +1,9 @@
 /** A language model's jobs on a distant object store, where round trips set the speed. model_jobs.py has the jobs. */
-import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { runOk, tempDirectory } from "#test/support/harness.ts";
-import { releaseBinary } from "#test/support/releases.ts";
 import { settle } from "../harness/machine.ts";
-import { type Access, type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Access, type Contender, type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { modelPython } from "../harness/tools.ts";
 import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
 import { kisekiOnS3, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
@@ -13,7 +11,9 @@ import { rcloneOnS3 } from "../subjects/rclone.ts";
 
 /** One for each GPU of a machine. */
 const RANKS = 8;
-const RELEASE = { name: "0.6.0", commit: "0790f0e" } as const;
+const ROUNDS = 5;
+/** The machine can look idle while read-ahead waits for the store, so a count of fetched bytes first waits for ten round trips. */
+const READ_AHEAD_MS = 10 * STORE_LATENCY_MS;
 
 interface Job {
   readonly name: string;
@@ -50,68 +50,67 @@ function rowsOfJob({ name, isSparse = false }: Job): Row[] {
   return [...rowsOf("MiB/s", name), ...(isSparse ? rowsOf("bytes/byte", `${name}-fetched`) : [])];
 }
 
-async function python(script: string, directory: string, { scaled }: Round, ...words: string[]): Promise<string> {
+async function python(script: string, directory: string, { scaled }: Contender, ...words: string[]): Promise<string> {
   const args = [join(import.meta.dir, script), directory, `${scaled(100)}`, ...words];
   return await runOk(await modelPython(), args, { timeoutMs: STEP_TIMEOUT_MS });
 }
 
-async function runJob({ name, ranks }: Job, directory: string, round: Round): Promise<Outcome> {
-  return JSON.parse(await python("model_jobs.py", directory, round, name, `${ranks}`));
+async function runJob({ name, ranks }: Job, directory: string, contender: Contender): Promise<Outcome> {
+  return JSON.parse(await python("model_jobs.py", directory, contender, name, `${ranks}`));
 }
 
-async function measure(job: Job, round: Round): Promise<Outcome> {
-  const { path, store, remount } = round.filesystem;
-  if (store === undefined) throw new Error(`${path}: this filesystem has no object store`);
-  await remount({ access: job.access, coldServer: true });
-  await settle();
-  store.reset();
-  const outcome = await runJob(job, path, round);
-  round.record(job.name, outcome.bytes / MIB / outcome.seconds);
-  if (job.isSparse !== true) return outcome;
-  // Read-ahead may still be running.
-  await settle();
-  round.record(`${job.name}-fetched`, store.bytes() / outcome.bytes);
-  return outcome;
+/** Runs a job on new mounts and with cold servers. `check` gets each outcome, and the bytes that the store has transferred. */
+async function measure(job: Job, round: Round, check: (outcome: Outcome, storeBytes: number) => string | null): Promise<void> {
+  await round.together(({ filesystem }) => filesystem.remount({ access: job.access, coldServer: true }));
+  await round.inTurn(async (contender) => {
+    const { path, store } = contender.filesystem;
+    if (store === undefined) throw new Error(`${path}: this filesystem has no object store`);
+    store.reset();
+    const outcome = await runJob(job, path, contender);
+    const fault = check(outcome, store.bytes());
+    if (fault !== null) throw new Error(`${job.name} on ${path}: ${fault}`);
+    contender.record(job.name, outcome.bytes / MIB / outcome.seconds);
+    if (job.isSparse !== true) return;
+    // Read-ahead may still be running.
+    await Bun.sleep(READ_AHEAD_MS);
+    await settle();
+    contender.record(`${job.name}-fetched`, store.bytes() / outcome.bytes);
+  });
 }
 
-/** The files on the local disk, and each job's checksum of them. */
-const original = { path: "", checksums: new Map<Job, number>() };
+/** Each job's checksum of the files on the local disk. */
+const checksums = new Map<Job, number>();
 
 const reads: Scenario = {
   rows: READS.flatMap(rowsOfJob),
+  rounds: ROUNDS,
   async prepare(round) {
-    if (!existsSync(original.path)) {
-      original.path = tempDirectory("models-");
-      await python("model_data.py", original.path, round);
-      for (const job of READS) original.checksums.set(job, (await runJob(job, original.path, round)).checksum);
-    }
-    await shell('cp -r "$1"/* "$2"', original.path, round.filesystem.path);
+    const original = tempDirectory("models-");
+    checksums.clear();
+    await round.inTurn(async (contender) => {
+      if (checksums.size === 0) {
+        await python("model_data.py", original, contender);
+        for (const job of READS) checksums.set(job, (await runJob(job, original, contender)).checksum);
+      }
+      await shell('cp -r "$1"/* "$2"', original, contender.filesystem.path);
+    });
   },
   async round(round) {
-    for (const job of READS)
-      if ((await measure(job, round)).checksum !== original.checksums.get(job))
-        throw new Error(`${job.name}: read wrong bytes from ${round.filesystem.path}`);
+    for (const job of READS) await measure(job, round, ({ checksum }) => (checksum === checksums.get(job) ? null : "read wrong bytes"));
   },
 };
 
 const writes: Scenario = {
   rows: WRITES.flatMap(rowsOfJob),
+  rounds: ROUNDS,
   async round(round) {
-    for (const job of WRITES) {
-      const { bytes } = await measure(job, round);
-      if ((round.filesystem.store?.bytes() ?? 0) < bytes) throw new Error(`${job.name}: ended before the store had its data`);
-    }
+    for (const job of WRITES)
+      await measure(job, round, ({ bytes }, stored) => (stored < bytes ? "ended before the store had its data" : null));
   },
 };
 
-const KISEKI = kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true });
-
 export const MODELS: Table = {
   name: "models",
-  subjects: [
-    { name: RELEASE.name, isKiseki: false, start: async () => await KISEKI.start(await releaseBinary(RELEASE.commit, "aot")) },
-    KISEKI,
-    rcloneOnS3(STORE_LATENCY_MS),
-  ],
+  subjects: [kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true }), rcloneOnS3(STORE_LATENCY_MS)],
   scenarios: [reads, writes],
 };

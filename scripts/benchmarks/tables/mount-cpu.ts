@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { maxOf } from "#common/arrays.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { peakMemoryMib } from "../harness/machine.ts";
-import { type Round, type Row, rowsOf, type Scenario, type Subject, type Table } from "../harness/scenario.ts";
+import { type Contender, type Row, rowsOf, type Scenario, type Subject, type Table, wholeTurns } from "../harness/scenario.ts";
 import { AS_USER, type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
 import { cpuMicroseconds, mainThreadMicroseconds, microsecondsByThread } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
@@ -13,6 +13,7 @@ const MEASURED = withWorkers(4);
 /** The default from 9 CPUs on. */
 const LARGE_DEFAULT = withWorkers(8);
 const PROCESSES = 16;
+const ROUNDS = 3;
 /** A text sample, a picture of ImageNet, and one of MLPerf Storage's RetinaNet. The pictures exceed L1. */
 const SAMPLES = {
   "6k": { fileBytes: 6_000, files: 8_000 },
@@ -30,7 +31,7 @@ function rowsFor(unit: string, ...workloads: string[]): Row[] {
 }
 
 /** `count`: the files or MiB that `work` moves. */
-async function measure({ filesystem, record }: Round, name: string, count: number, work: () => Promise<unknown>): Promise<void> {
+async function measure({ filesystem, record }: Contender, name: string, count: number, work: () => Promise<unknown>): Promise<void> {
   const pid = await filesystem.pid?.();
   if (pid === undefined) throw new Error("only kiseki's CPU time can be measured");
   const [threads, main, all] = [microsecondsByThread(pid), mainThreadMicroseconds(pid), cpuMicroseconds(pid)];
@@ -42,7 +43,7 @@ async function measure({ filesystem, record }: Round, name: string, count: numbe
   record(`cpu-${name}-memory`, peakMemoryMib(pid));
 }
 
-function datasetOf({ filesystem, scaled }: Round, sample: Sample, seed = 0): Dataset {
+function datasetOf({ filesystem, scaled }: Contender, sample: Sample, seed = 0): Dataset {
   const files = scaled(SAMPLES[sample].files);
   return { ...SAMPLES[sample], path: join(filesystem.path, sample), seed, files, filesPerDirectory: Math.ceil(files / PROCESSES) };
 }
@@ -50,18 +51,18 @@ function datasetOf({ filesystem, scaled }: Round, sample: Sample, seed = 0): Dat
 function epochs(sample: Sample): Scenario {
   return {
     rows: rowsFor("us/file", `${sample}-cold`, `${sample}-staging`, `${sample}-staged`),
-    prepare: async (round) => void (await onDataset("create", datasetOf(round, sample), PROCESSES)),
-    async round(round) {
-      const { filesystem } = round;
-      const dataset = datasetOf(round, sample);
+    prepare: (round) => round.together((contender) => onDataset("create", datasetOf(contender, sample), PROCESSES)),
+    ...wholeTurns(ROUNDS, async (contender) => {
+      const { filesystem } = contender;
+      const dataset = datasetOf(contender, sample);
       const epoch = (): Promise<number> => onDataset("epoch", dataset, PROCESSES);
       await filesystem.remount({ snapshot: true });
-      await measure(round, `${sample}-cold`, dataset.files, epoch);
+      await measure(contender, `${sample}-cold`, dataset.files, epoch);
       await filesystem.remount({ snapshot: true, cacheOnDisk: true });
-      await measure(round, `${sample}-staging`, dataset.files, async () => await filesystem.stage?.(sample));
-      await measure(round, `${sample}-staged`, dataset.files, epoch);
+      await measure(contender, `${sample}-staging`, dataset.files, async () => await filesystem.stage?.(sample));
+      await measure(contender, `${sample}-staged`, dataset.files, epoch);
       await filesystem.remount({ snapshot: true });
-    },
+    }),
   };
 }
 
@@ -81,44 +82,44 @@ function userEpochs(sample: Sample): Scenario {
     ...epochs(sample),
     rows: rowsFor("us/file", `user-${sample}-cold`, `user-${sample}-staged`),
     subjects: [LARGE_DEFAULT],
-    async round(round) {
-      const { filesystem } = round;
-      const { path, files, filesPerDirectory, fileBytes } = datasetOf(round, sample);
+    ...wholeTurns(ROUNDS, async (contender) => {
+      const { filesystem } = contender;
+      const { path, files, filesPerDirectory, fileBytes } = datasetOf(contender, sample);
       const words = ["/usr/bin/python3", "-I", "-c", PYTHON_EPOCH, path, ...[files, filesPerDirectory, fileBytes].map(String)];
       for (const state of ["cold", "staged"]) {
         await filesystem.remount({ snapshot: true, cacheOnDisk: true, asUser: true });
         if (state === "staged") await filesystem.stage?.(sample);
-        await measure(round, `user-${sample}-${state}`, files, () => shell('"$@"', ...AS_USER, ...words));
+        await measure(contender, `user-${sample}-${state}`, files, () => shell('"$@"', ...AS_USER, ...words));
       }
-    },
+    }),
   };
 }
 
 const create: Scenario = {
   rows: rowsFor("us/file", "create-110k"),
-  async round(round) {
-    const dataset = datasetOf(round, "110k", round.number);
-    await measure(round, "create-110k", dataset.files, async () => {
+  ...wholeTurns(ROUNDS, async (contender) => {
+    const dataset = datasetOf(contender, "110k", contender.number);
+    await measure(contender, "create-110k", dataset.files, async () => {
       await onDataset("create", dataset, PROCESSES);
-      await shell('sync -d "$1"', round.filesystem.path);
+      await shell('sync -d "$1"', contender.filesystem.path);
     });
     await shell('rm -r "$1"', dataset.path);
-    await round.filesystem.remount();
-  },
+    await contender.filesystem.remount();
+  }),
 };
 
 const stream: Scenario = {
   rows: rowsFor("us/MiB", "stream-write", "stream-cold"),
-  async round(round) {
-    const { filesystem, number, scaled } = round;
+  ...wholeTurns(ROUNDS, async (contender) => {
+    const { filesystem, number, scaled } = contender;
     const mib = scaled(STREAM_MIB);
     const file = { path: join(filesystem.path, "stream"), seed: number, bytes: mib * MIB };
-    await measure(round, "stream-write", mib, () => onFile("write", file));
+    await measure(contender, "stream-write", mib, () => onFile("write", file));
     await filesystem.remount();
-    await measure(round, "stream-cold", mib, () => onFile("stream", file));
+    await measure(contender, "stream-cold", mib, () => onFile("stream", file));
     await shell('rm "$1"', file.path);
     await filesystem.remount();
-  },
+  }),
 };
 
 export const MOUNT_CPU: Table = {

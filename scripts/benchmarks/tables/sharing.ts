@@ -1,11 +1,12 @@
 /** The cost of POSIX order for one file with many writers behind a slow network, compared with close-to-open consistency. */
 import { join } from "node:path";
 import { Dialog } from "#test/support/harness.ts";
-import { type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Filesystem, rowsOf, type Scenario, type Table, wholeTurns } from "../harness/scenario.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 
 /** So long that round trips decide the time, although all mounts share this machine's CPUs. */
 const ROUND_TRIP_MS = 40;
+const ROUNDS = 3;
 
 interface Job {
   readonly pattern: "strided" | "random" | "append";
@@ -26,13 +27,14 @@ function scenarioOf({ pattern, mounts, ranksPerMount, writesPerRank, writeBytes 
   const clients = new Map<Filesystem, Filesystem[]>();
   return {
     rows: [...rowsOf("ms", time), ...rowsOf("bytes/write", traffic)],
-    async prepare({ filesystem, scaled }) {
-      if (filesystem.another === undefined) throw new Error(`${filesystem.path}: this filesystem has only one client`);
-      const all = [filesystem];
-      while (all.length < Math.max(2, scaled(mounts))) all.push(await filesystem.another());
-      clients.set(filesystem, all);
-    },
-    async round({ filesystem, number, record }) {
+    prepare: (round) =>
+      round.together(async ({ filesystem, scaled }) => {
+        if (filesystem.another === undefined) throw new Error(`${filesystem.path}: this filesystem has only one client`);
+        const all = [filesystem];
+        while (all.length < Math.max(2, scaled(mounts))) all.push(await filesystem.another());
+        clients.set(filesystem, all);
+      }),
+    ...wholeTurns(ROUNDS, async ({ filesystem, number, record }) => {
       const { relay } = filesystem;
       if (relay === undefined) throw new Error(`${filesystem.path}: this filesystem has no relay`);
       const paths = (clients.get(filesystem) ?? []).flatMap(({ path }) =>
@@ -56,7 +58,7 @@ function scenarioOf({ pattern, mounts, ranksPerMount, writesPerRank, writeBytes 
       if (failure !== "") throw new Error(failure);
       record(time, 1_000 * seconds);
       record(traffic, bytes / (paths.length * writesPerRank));
-    },
+    }),
   };
 }
 

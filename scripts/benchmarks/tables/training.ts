@@ -1,72 +1,67 @@
-/** What a training job meets: epochs, its imports, a model's weights and checkpoints. */
+/** What a training job meets: epochs, its imports, and a model's weights. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { runOk } from "#test/support/harness.ts";
-import { emptyPageCache, peakMemoryMib, settle } from "../harness/machine.ts";
-import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
-import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
+import { coldMounts, peakMemoryMib } from "../harness/machine.ts";
+import { type Contender, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type LargeFile, onDataset, onFile, secondsOf, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
 import { CEPH_FUSE, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { createSample, datasetOf, inParts, PICTURES, READERS, type Sample, TEXTS } from "./epochs.ts";
 
-/** A text sample, and the mean size of an ImageNet picture. */
-const SAMPLE_BYTES = { "4k": 4_096, "110k": 110_000 };
-type Sample = keyof typeof SAMPLE_BYTES;
-const FILES = 5_000;
-/** Both datasets are larger than L1, and the first has more files than a mount caches inodes. */
-const STAGED_FILES = { "4k": 200_000, "110k": 5_000 };
-const FILES_PER_DIRECTORY = 500;
-/** As a data loader's workers. */
-const READERS = 8;
-const MODEL_MIB = 512;
+/** A mount prefetches small files, and would do so between two turns. So a turn is a whole epoch of this smaller dataset. */
+const FEW_TEXTS: Sample = { ...TEXTS, files: 1_500 };
+/** A warm epoch is short, so it can repeat in each round. */
+const WARM_EPOCHS = 2;
+const MODEL_MIB = 128;
 
-function datasetOf({ filesystem, scaled }: Round, sample: Sample, files: number): Dataset {
-  const path = join(filesystem.path, sample);
-  return { path, seed: 0, files: scaled(files), fileBytes: SAMPLE_BYTES[sample], filesPerDirectory: FILES_PER_DIRECTORY };
+function wholeEpoch(round: Round, sample: Sample, row: string): Promise<void> {
+  return round.inTurn(async (contender) => {
+    const dataset = datasetOf(contender, sample);
+    contender.record(row, dataset.files / (await onDataset("epoch", dataset, READERS)));
+  });
 }
 
-async function epoch(dataset: Dataset): Promise<number> {
-  return dataset.files / (await onDataset("epoch", dataset, READERS));
+function dividedEpoch(round: Round, sample: Sample, row: string): Promise<void> {
+  return inParts(round, sample, async ({ record }, read) => {
+    const { files, seconds } = await read();
+    record(row, files / seconds);
+  });
 }
 
-const SAMPLES = ["4k", "110k"] as const;
-
-const epochs: Scenario = {
-  rows: rowsOf("files/s", ...SAMPLES.flatMap((sample) => [`epoch-cold-${sample}`, `epoch-warm-${sample}`])),
-  async prepare(round) {
-    for (const sample of SAMPLES) await onDataset("create", datasetOf(round, sample, FILES), READERS);
-  },
-  async round(round) {
-    for (const sample of SAMPLES) {
-      const dataset = datasetOf(round, sample, FILES);
-      await round.filesystem.remount({ snapshot: true });
-      await emptyPageCache(dataset.files * dataset.fileBytes);
-      round.record(`epoch-cold-${sample}`, await epoch(dataset));
-      await settle();
-      round.record(`epoch-warm-${sample}`, await epoch(dataset));
-    }
-  },
-};
-
-function stagedEpoch(sample: Sample): Scenario {
+function epochs(sample: Sample, rounds: number, coldEpoch: typeof wholeEpoch): Scenario {
+  const [cold, warm] = [`epoch-cold-${sample.name}`, `epoch-warm-${sample.name}`];
   return {
-    rows: [...rowsOf("files/s", `staged-epoch-${sample}`, `staging-${sample}`), ...rowsOf("MiB", `staged-memory-${sample}`)],
-    subjects: [LOCAL_DISK, KISEKI_DEFAULT],
-    prepare: async (round) => void (await onDataset("create", datasetOf(round, sample, STAGED_FILES[sample]), READERS)),
+    rows: rowsOf("files/s", cold, warm),
+    rounds,
+    prepare: (round) => createSample(round, sample),
     async round(round) {
-      const { filesystem, record } = round;
-      const dataset = datasetOf(round, sample, STAGED_FILES[sample]);
-      const bytes = dataset.files * dataset.fileBytes;
-      await filesystem.remount({ snapshot: true, cacheOnDisk: true });
-      await emptyPageCache();
-      const pid = await filesystem.pid?.();
-      const startMs = performance.now();
-      await filesystem.stage?.(sample);
-      if (pid !== undefined) record(`staging-${sample}`, (1_000 * dataset.files) / (performance.now() - startMs));
-      await emptyPageCache(bytes);
-      record(`staged-epoch-${sample}`, await epoch(dataset));
-      if (pid === undefined) return;
-      record(`staged-memory-${sample}`, peakMemoryMib(pid));
+      await coldMounts(round, { snapshot: true });
+      await coldEpoch(round, sample, cold);
+      for (let i = 0; i < WARM_EPOCHS; i++) await wholeEpoch(round, sample, warm);
+    },
+  };
+}
+
+function stagedEpoch(sample: Sample, rounds: number): Scenario {
+  const [epoch, staging, memory] = [`staged-epoch-${sample.name}`, `staging-${sample.name}`, `staged-memory-${sample.name}`];
+  return {
+    rows: [...rowsOf("files/s", epoch, staging), ...rowsOf("MiB", memory)],
+    subjects: [KISEKI_DEFAULT, LOCAL_DISK],
+    rounds,
+    prepare: (round) => createSample(round, sample),
+    async round(round) {
+      await coldMounts(round, { snapshot: true, cacheOnDisk: true });
+      await round.inTurn(async (contender) => {
+        const { stage } = contender.filesystem;
+        if (stage !== undefined)
+          contender.record(staging, datasetOf(contender, sample).files / (await secondsOf(() => stage(sample.name))));
+      });
+      await dividedEpoch(round, sample, epoch);
+      await round.together(async ({ filesystem, record }) => {
+        if (filesystem.pid !== undefined) record(memory, peakMemoryMib(await filesystem.pid()));
+      });
     },
   };
 }
@@ -84,36 +79,47 @@ assert numpy.__file__.startswith(sys.argv[1])
 
 const imports: Scenario = {
   rows: rowsOf("imports/s", "import-numpy-cold"),
-  async prepare({ filesystem }) {
+  rounds: 8,
+  async prepare(round) {
     const installed = (await runOk("python3", ["-c", "import numpy; print(numpy.__path__[0])"])).trim();
     // A wheel keeps its shared libraries next to the package.
     const directories = [installed, `${installed}.libs`].filter((path) => existsSync(path));
-    await shell('cp -aL -t "$@"', filesystem.path, ...directories);
+    await round.together(({ filesystem }) => shell('cp -aL -t "$@"', filesystem.path, ...directories));
   },
-  async round({ filesystem, record }) {
-    await filesystem.remount();
-    await emptyPageCache();
-    record("import-numpy-cold", 1 / Number(await runOk("python3", ["-c", IMPORT_NUMPY, filesystem.path])));
+  async round(round) {
+    await coldMounts(round);
+    await round.inTurn(async ({ filesystem, record }) =>
+      record("import-numpy-cold", 1 / Number(await runOk("python3", ["-c", IMPORT_NUMPY, filesystem.path]))),
+    );
   },
 };
 
+function modelOf({ filesystem, scaled }: Contender): LargeFile {
+  return { path: join(filesystem.path, "model"), seed: 0, bytes: scaled(MODEL_MIB) * MIB };
+}
+
 const model: Scenario = {
-  rows: rowsOf("MiB/s", "checkpoint", "weights-mmap-cold"),
-  async round({ filesystem, number, scaled, record }) {
-    const mib = scaled(MODEL_MIB);
-    const file = { path: join(filesystem.path, "model"), seed: number, bytes: mib * MIB };
-    await emptyPageCache(file.bytes);
-    record("checkpoint", mib / (await onFile("write", file)));
-    await filesystem.remount();
-    await emptyPageCache(file.bytes);
-    record("weights-mmap-cold", mib / (await onFile("mmap", file)));
-    await shell('rm "$1"', file.path);
-    await filesystem.remount();
+  rows: rowsOf("MiB/s", "weights-mmap-cold"),
+  rounds: 8,
+  prepare: (round) => round.together((contender) => onFile("write", modelOf(contender))),
+  async round(round) {
+    await coldMounts(round);
+    await round.inTurn(async (contender) => {
+      const file = modelOf(contender);
+      contender.record("weights-mmap-cold", file.bytes / MIB / (await onFile("mmap", file)));
+    }, MODEL_MIB * MIB);
   },
 };
 
 export const TRAINING: Table = {
   name: "training",
-  subjects: [LOCAL_DISK, KISEKI_DEFAULT, CEPH_FUSE, PASSTHROUGH],
-  scenarios: [stagedEpoch("4k"), stagedEpoch("110k"), epochs, imports, model],
+  subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, PASSTHROUGH],
+  scenarios: [
+    stagedEpoch(TEXTS, 3),
+    stagedEpoch(PICTURES, 5),
+    epochs(FEW_TEXTS, 8, wholeEpoch),
+    epochs(PICTURES, 4, dividedEpoch),
+    imports,
+    model,
+  ],
 };

@@ -2,133 +2,194 @@
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { runOk, tempDirectory } from "#test/support/harness.ts";
-import { emptyPageCache, settle } from "../harness/machine.ts";
-import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
-import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
+import { coldMounts, emptyPageCache } from "../harness/machine.ts";
+import { type Contender, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Dataset, type LargeFile, onDataset, onFile, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
 import { CEPH_FUSE, GOCRYPTFS, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
 
 const REPO = join(import.meta.dir, "../../..");
 const PAGE_BYTES = 4_096;
-const LARGE_MIB = 256;
-const RANDOM_READS = 8_192;
-/** Each of its pages is written once. */
-const RANDOM_WRITE_MIB = 32;
-const SMALL = { files: 4_000, fileBytes: 4_096, filesPerDirectory: 100 };
+const STREAM_MIB = 128;
+/** A file of the size of L1, so that most reads of it come from L2. */
+const CACHED_MIB = 256;
+const RANDOM_READS = 1_024;
+/** The size of the file whose pages are each written once. */
+const RANDOM_WRITE_MIB = 8;
+/** Write-behind may defer the last 150 files beyond a turn, so a turn must have many more. */
+const SMALL = { files: 1_000, fileBytes: 4_096, filesPerDirectory: 100 };
+const PARALLEL_PROCESSES = 4;
+/** A directory of this repository with about 300 files. */
+const SOURCE_TREE = "HEAD:src/cli";
 const APPEND_BYTES = 512;
-const APPENDS = { "fsync-append": 500, "append-nosync": 5_000 };
+const APPENDS = { "fsync-append": 100, "append-nosync": 3_000 };
 
-async function cold({ filesystem }: Round, bytes = 0): Promise<void> {
-  await filesystem.remount();
-  await emptyPageCache(bytes);
+function fileOf({ filesystem, scaled }: Contender, name: string, mib: number, seed: number): LargeFile {
+  return { path: join(filesystem.path, name), seed, bytes: scaled(mib) * MIB };
 }
 
+async function timeFile({ record }: Contender, row: string, operation: "write" | "stream" | "mmap", file: LargeFile): Promise<void> {
+  record(row, file.bytes / MIB / (await onFile(operation, file)));
+}
+
+const streamOf = (contender: Contender): LargeFile => fileOf(contender, "stream", STREAM_MIB, 3 * contender.number);
+/** `version`: 1 before the random writes, and 2 after them. */
+const rewrittenOf = (contender: Contender, version: number): LargeFile =>
+  fileOf(contender, "rewritten", RANDOM_WRITE_MIB, 3 * contender.number + version);
+
 const largeFile: Scenario = {
-  rows: [
-    ...rowsOf("MiB/s", "seq-write", "seq-read-cold", "seq-read-warm", "seq-read-client-warm", "mmap-read", "mmap-read-warm"),
-    ...rowsOf("ops/s", "rand-read-4k", "rand-write-4k"),
-  ],
+  rows: [...rowsOf("MiB/s", "seq-write", "seq-read-cold", "seq-read-warm"), ...rowsOf("ops/s", "rand-write-4k")],
+  rounds: 10,
   async round(round) {
-    const { filesystem, number, scaled, record } = round;
-    const mib = scaled(LARGE_MIB);
-    const file = { path: join(filesystem.path, "large"), seed: 3 * number, bytes: mib * MIB };
-    await cold(round, file.bytes);
-    record("seq-write", mib / (await onFile("write", file)));
-    await cold(round, file.bytes);
-    record("seq-read-cold", mib / (await onFile("stream", file)));
-    record("seq-read-warm", mib / (await onFile("stream", file)));
-
-    await filesystem.remount({ cacheOnDisk: true });
-    await onFile("stream", file);
-    await emptyPageCache(file.bytes);
-    record("seq-read-client-warm", mib / (await onFile("stream", file)));
-    await emptyPageCache(file.bytes);
-    record("mmap-read", mib / (await onFile("mmap", file)));
-    record("mmap-read-warm", mib / (await onFile("mmap", file)));
+    await round.together((contender) => onFile("write", rewrittenOf(contender, 1)));
+    await round.inTurn((contender) => timeFile(contender, "seq-write", "write", streamOf(contender)), STREAM_MIB * MIB);
     await emptyPageCache();
-    record("rand-read-4k", scaled(RANDOM_READS) / (await onFile("random-read", file, scaled(RANDOM_READS))));
-
-    const written = { path: `${file.path}.random`, seed: file.seed + 1, bytes: scaled(RANDOM_WRITE_MIB) * MIB };
-    const rewritten = { ...written, seed: file.seed + 2 };
-    const pages = written.bytes / PAGE_BYTES;
-    await onFile("write", written);
-    await emptyPageCache(written.bytes);
-    record("rand-write-4k", pages / (await onFile("random-write", rewritten, pages)));
-    await filesystem.remount();
-    await onFile("stream", rewritten);
-    await shell('rm "$@"', file.path, written.path);
+    await round.inTurn(async (contender) => {
+      const file = rewrittenOf(contender, 2);
+      const pages = file.bytes / PAGE_BYTES;
+      contender.record("rand-write-4k", pages / (await onFile("random-write", file, pages)));
+    }, RANDOM_WRITE_MIB * MIB);
+    await coldMounts(round);
+    await round.inTurn(async (contender) => {
+      await timeFile(contender, "seq-read-cold", "stream", streamOf(contender));
+      await timeFile(contender, "seq-read-warm", "stream", streamOf(contender));
+    }, STREAM_MIB * MIB);
+    await round.together(async (contender) => {
+      await onFile("stream", rewrittenOf(contender, 2));
+      await shell('rm "$@"', streamOf(contender).path, rewrittenOf(contender, 2).path);
+    });
   },
 };
 
-const smallFiles: Scenario = {
-  rows: [
-    ...rowsOf("files/s", "small-create", "small-create-4t", "small-stat-cold", "small-stat-warm", "small-read-cold", "small-read-warm"),
-    ...rowsOf("files/s", "readdir-cold", "readdir-warm", "rename", "unlink"),
-  ],
+const cachedOf = (contender: Contender): LargeFile => fileOf(contender, "cached", CACHED_MIB, 0);
+
+const cachedFile: Scenario = {
+  rows: [...rowsOf("MiB/s", "seq-read-client-warm", "mmap-read", "mmap-read-warm"), ...rowsOf("ops/s", "rand-read-4k")],
+  rounds: 8,
+  prepare: (round) =>
+    round.together(async (contender) => {
+      await onFile("write", cachedOf(contender));
+      await contender.filesystem.remount({ cacheOnDisk: true });
+    }),
   async round(round) {
-    const { filesystem, number, scaled, record } = round;
-    const files = scaled(SMALL.files);
-    const datasetOf = (seed: number): Dataset => ({ ...SMALL, files, seed, path: join(filesystem.path, String(seed)) });
-    const [dataset, parallel] = [datasetOf(2 * number), datasetOf(2 * number + 1)];
-    await settle();
-    record("small-create", files / (await onDataset("create", dataset)));
-    record("small-create-4t", files / (await onDataset("create", parallel, 4)));
-    for (const [row, operation] of [
-      ["small-stat", "stat"],
-      ["small-read", "read"],
-      ["readdir", "list"],
-    ] as const) {
-      await cold(round);
-      record(`${row}-cold`, files / (await onDataset(operation, dataset)));
-      record(`${row}-warm`, files / (await onDataset(operation, dataset)));
+    // The first read fills L2, which skips blocks if its disk cannot keep up. So it runs alone.
+    if (round.number === 0) await round.inTurn((contender) => onFile("stream", cachedOf(contender)));
+    await emptyPageCache();
+    await round.inTurn((contender) => timeFile(contender, "seq-read-client-warm", "stream", cachedOf(contender)), CACHED_MIB * MIB);
+    await emptyPageCache();
+    await round.inTurn(async (contender) => {
+      await timeFile(contender, "mmap-read", "mmap", cachedOf(contender));
+      await timeFile(contender, "mmap-read-warm", "mmap", cachedOf(contender));
+    }, CACHED_MIB * MIB);
+    await emptyPageCache();
+    await round.inTurn(async (contender) => {
+      const reads = contender.scaled(RANDOM_READS);
+      contender.record("rand-read-4k", reads / (await onFile("random-read", cachedOf(contender), reads)));
+    });
+  },
+};
+
+function smallOf({ filesystem, scaled }: Contender, seed: number): Dataset {
+  return { ...SMALL, files: scaled(SMALL.files), seed, path: join(filesystem.path, String(seed)) };
+}
+
+async function timeSmall(
+  contender: Contender,
+  row: string,
+  operation: Parameters<typeof onDataset>[0],
+  seed: number,
+  processes = 1,
+): Promise<void> {
+  const dataset = smallOf(contender, seed);
+  contender.record(row, dataset.files / (await onDataset(operation, dataset, processes)));
+}
+
+const smallCreates: Scenario = {
+  rows: rowsOf("files/s", "small-create"),
+  rounds: 30,
+  round: (round) => round.inTurn((contender) => timeSmall(contender, "small-create", "create", round.number)),
+};
+
+const smallChanges: Scenario = {
+  rows: rowsOf("files/s", "small-create-4t", "rename", "unlink"),
+  rounds: 10,
+  async round(round) {
+    const seed = round.number;
+    await round.inTurn((contender) => timeSmall(contender, "small-create-4t", "create", seed, PARALLEL_PROCESSES));
+    // A new mount has no leases on the files, as when a job cleans up after another.
+    await round.together(async (contender) => {
+      await contender.filesystem.remount();
+      await onDataset("list", smallOf(contender, seed));
+    });
+    for (const operation of ["rename", "unlink"] as const)
+      await round.inTurn((contender) => timeSmall(contender, operation, operation, seed));
+    await round.together((contender) => shell('rmdir "$1"/*', smallOf(contender, seed).path));
+  },
+};
+
+const SMALL_READS = { "small-stat": "stat", "small-read": "read", readdir: "list" } as const;
+
+const smallReads: Scenario = {
+  rows: rowsOf("files/s", ...Object.keys(SMALL_READS).flatMap((row) => [`${row}-cold`, `${row}-warm`])),
+  rounds: 10,
+  prepare: (round) => round.together((contender) => onDataset("create", smallOf(contender, 0), PARALLEL_PROCESSES)),
+  async round(round) {
+    for (const [row, operation] of Object.entries(SMALL_READS)) {
+      await coldMounts(round);
+      // The warm run follows at once, because some peers cache names for only a second.
+      await round.inTurn(async (contender) => {
+        for (const state of ["cold", "warm"]) await timeSmall(contender, `${row}-${state}`, operation, 0);
+      });
     }
-    record("rename", files / (await onDataset("rename", dataset)));
-    record("unlink", files / (await onDataset("unlink", dataset)));
-    await shell('rmdir "$1"/*', dataset.path);
-    await onDataset("read", parallel, 4);
   },
 };
 
 /** Without the user's configuration, and without collecting garbage in the background. */
 const GIT = 'git() { GIT_CONFIG_GLOBAL=/dev/null command git -c user.name=b -c user.email=b@b -c gc.auto=0 "$@"; }; cd "$1"';
 const IS_CLEAN = 'changes=$(git status --porcelain); [ -z "$changes" ]';
+/** Reads the programs from the local disk, so that the first subject after an emptied page cache does not pay for that. */
+const LOAD_PROGRAMS = 'cat "$(command -v git)" "$(command -v tar)" | wc -c; git --version';
 
-/** The tree is this repository's. */
 const sourceTree: Scenario = {
   rows: rowsOf("files/s", "untar", "tar-back-cold", "git", "git-status-cold"),
+  rounds: 8,
   async round(round) {
-    const { filesystem, number, record } = round;
-    const tree = join(filesystem.path, String(number));
     const archive = join(tempDirectory("archive-"), "tree.tar");
-    await runOk("git", ["-C", REPO, "archive", "--output", archive, "HEAD"]);
+    await runOk("git", ["-C", REPO, "archive", "--output", archive, SOURCE_TREE]);
     const files = (await runOk("tar", ["-tf", archive])).split("\n").filter((name) => /[^/]$/.test(name)).length;
-    await settle();
-    record("untar", files / (await shell('mkdir "$1"; tar -xf "$2" -C "$1"', tree, archive)));
-    await cold(round);
-    record("tar-back-cold", files / (await shell('tar -cf - -C "$1" . | wc -c', tree)));
-    await shell('tar --compare -f "$2" -C "$1"', tree, archive);
-    record("git", files / (await shell(`${GIT}; git init -q; git add -Af; git commit -qm tree; ${IS_CLEAN}`, tree)));
-    await cold(round);
-    record("git-status-cold", files / (await shell(`${GIT}; ${IS_CLEAN}`, tree)));
-    await shell(`${GIT}; git fsck; cd /; rm -r "$1"`, tree);
+    const onTree = ({ filesystem }: Contender, script: string): Promise<number> =>
+      shell(script, join(filesystem.path, String(round.number)), archive);
+    const time = async (row: string, script: string): Promise<void> => {
+      await shell(LOAD_PROGRAMS);
+      await round.inTurn(async (contender) => contender.record(row, files / (await onTree(contender, script))));
+    };
+    await time("untar", 'mkdir "$1"; tar -xf "$2" -C "$1"');
+    await coldMounts(round);
+    await time("tar-back-cold", 'tar -cf - -C "$1" . | wc -c');
+    await round.together((contender) => onTree(contender, 'tar --compare -f "$2" -C "$1"'));
+    await time("git", `${GIT}; git init -q; git add -Af; git commit -qm tree; ${IS_CLEAN}`);
+    await coldMounts(round);
+    await time("git-status-cold", `${GIT}; ${IS_CLEAN}`);
+    await round.together((contender) => onTree(contender, `${GIT}; git fsck`));
   },
 };
 
 const appends: Scenario = {
   rows: rowsOf("ops/s", ...Object.keys(APPENDS)),
-  async round({ filesystem, number, scaled, record }) {
-    for (const [row, count] of Object.entries(APPENDS)) {
-      const calls = scaled(count);
-      const file = { path: join(filesystem.path, `${row}-${number}`), seed: number, bytes: calls * APPEND_BYTES };
-      await settle();
-      record(row, calls / (await onFile(row === "fsync-append" ? "synced-append" : "append", file, calls)));
-      await onFile("stream", file);
-    }
+  rounds: 30,
+  async round(round) {
+    for (const [row, count] of Object.entries(APPENDS))
+      await round.inTurn(async ({ filesystem, number, scaled, record }) => {
+        const calls = scaled(count);
+        const file = { path: join(filesystem.path, `${row}-${number}`), seed: number, bytes: calls * APPEND_BYTES };
+        record(row, calls / (await onFile(row === "fsync-append" ? "synced-append" : "append", file, calls)));
+        await onFile("stream", file);
+      });
   },
 };
 
 export const WORKLOADS: Table = {
   name: "workloads",
-  subjects: [LOCAL_DISK, KISEKI_DEFAULT, CEPH_FUSE, GOCRYPTFS, PASSTHROUGH],
-  scenarios: [largeFile, smallFiles, sourceTree, appends],
+  subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, GOCRYPTFS, PASSTHROUGH],
+  scenarios: [largeFile, cachedFile, smallCreates, smallChanges, smallReads, sourceTree, appends],
 };
