@@ -1,7 +1,7 @@
 /** A dot plot in SVG: each subject's speed in each row, as a ratio to the local disk, on a logarithmic axis. */
 import { type Measured, pairedRatio } from "./results.ts";
 
-/** In pixels. */
+/** The chart's measures, in pixels. */
 const LAYOUT = { width: 820, left: 190, right: 20, top: 62, bottom: 44, rowHeight: 19, legendEntry: 150 };
 /** Colours that colour-blind readers can tell apart, and a shape each for print. */
 const MARKS = [

@@ -10,7 +10,7 @@ import { STEP_TIMEOUT_MS } from "./workload.ts";
 const SAMPLE_MS = 50;
 const IDLE_BELOW_CPUS = 0.5;
 /** A machine that is still busy after this many samples has other work, which the paired turns even out. */
-const SAMPLES_MAX = 40;
+const SAMPLES_MAX = 20;
 const TICK_MS = 10;
 
 function busyMs(): number {

@@ -6,7 +6,7 @@ import type { S3Meter } from "#test/support/stores/s3-meter.ts";
 export type Access = "sequential" | "whole" | "ranges" | "random";
 
 export interface MountOptions {
-  /** For a row that reads from kiseki's L2. Otherwise L2 is on tmpfs, which stands in for the disk of a separate compute node. */
+  /** Puts kiseki's L2 on the disk, for a row that reads it. Otherwise L2 is on tmpfs, which stands in for the disk of a separate compute node. */
   readonly cacheOnDisk?: boolean;
   /** A snapshot of the present state, where the filesystem can mount one. Nothing is written after that. */
   readonly snapshot?: boolean;
@@ -14,16 +14,16 @@ export interface MountOptions {
   readonly coldServer?: boolean;
   /** An ordinary user mounts kiseki, which uses only the features of Linux 6.8, as on Ubuntu 24.04. It needs `cacheOnDisk`. */
   readonly asUser?: boolean;
-  /** For a peer that must be tuned for each job. */
+  /** The next job's access, for a peer that must be tuned for each job. */
   readonly access?: Access;
 }
 
 /** A running filesystem. cleanUp() ends it. */
 export interface Filesystem {
   readonly path: string;
-  /** Between the server and all its clients. Absent: they connect directly. */
+  /** The relay between the server and all its clients. Absent: they connect directly. */
   readonly relay?: DelayRelay;
-  /** In front of its object store. Absent: it has none. */
+  /** The meter in front of the filesystem's object store. Absent: it has no store. */
   readonly store?: S3Meter;
   /** Flushes, and starts a new client with empty caches. */
   remount(options?: MountOptions): Promise<void>;
@@ -40,7 +40,7 @@ export interface Filesystem {
 /** A column of a table. */
 export interface Subject {
   readonly name: string;
-  /** It runs a binary of kiseki, so that --against can give it another. */
+  /** Whether the subject runs a binary of kiseki, so that --against can give it another. */
   readonly isKiseki: boolean;
   start(binary: string): Promise<Filesystem>;
 }
@@ -72,7 +72,7 @@ export interface Round {
 
 export interface Scenario {
   readonly rows: readonly Row[];
-  /** Default: all of the table's. */
+  /** The scenario's subjects. Absent: all of the table's. */
   readonly subjects?: readonly Subject[];
   /** The number of rounds, unless --rounds gives one. The README's rows get the most, and slow scenarios the fewest. */
   readonly rounds: number;

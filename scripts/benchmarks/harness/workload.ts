@@ -27,7 +27,7 @@ export interface LargeFile {
 
 /** A file of records, or a directory of files, that several ranks use at once. */
 export interface Shared {
-  /** By rank: its path on that rank's mount. */
+  /** The path on each rank's mount. */
   readonly paths: readonly string[];
   readonly seed: number;
   readonly itemBytes: number;
@@ -84,7 +84,7 @@ export async function secondsOf(work: () => Promise<unknown>): Promise<number> {
   return (performance.now() - startMs) / 1_000;
 }
 
-/** `words` are $1 and so on. */
+/** Runs a script of bash, in which `words` are $1 and so on. */
 export function shell(script: string, ...words: string[]): Promise<number> {
   return secondsOf(() => runOk("bash", ["-euo", "pipefail", "-c", script, "bench", ...words], { timeoutMs: STEP_TIMEOUT_MS }));
 }

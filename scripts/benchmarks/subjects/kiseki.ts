@@ -17,12 +17,12 @@ export const STORE_LATENCY_MS = 20;
 interface Setup {
   readonly serve?: readonly string[];
   readonly env?: Readonly<Record<string, string>>;
-  /** For -o. */
+  /** The options of every mount. */
   readonly mount?: readonly string[];
-  /** It imports with kiseki sync. */
+  /** Whether the subject imports with kiseki sync. */
   readonly syncs?: boolean;
   readonly hasRelay?: boolean;
-  /** For a node on S3. Without a cache, every read goes to the store. */
+  /** Whether a node on S3 has a chunk cache. Without one, every read goes to the store. */
   readonly hasChunkCache?: boolean;
 }
 
