@@ -46,11 +46,16 @@ test("SEEK_END after the mount's own appends waits for no lock, even if the moun
 test.each([
   ["[SHARE-3] a followed log in the top directory is renamed after another mount has emptied it", ["renamed_log", DROP_KERNEL_CACHE]],
   ["[SHARE-3] a log that another mount has emptied reads as its last line", ["rotated_log"]],
+  ["[SHARE-3] writes keep their bytes while followers learn of another mount's truncates", ["writes_after_cuts"]],
   ["[DIFF-1] a followed mapping grows between the appends of two mounts", ["growing_mapping"]],
   ["[SHARE-3] io_uring truncates a file to which another mount has appended", ["uring_truncates"]],
   ["[ATTR-3] a mapped sparse file shows its holes, and its unsynced stores", ["sparse_image"]],
 ])("%s", async (_, words) => {
   for (const mount of [root, untraced]) await runOk("env", caseOn(mount, ...words));
+});
+
+test("[SHARE-3] a write keeps its bytes if the kernel takes another mount's truncate between their copy and their request", async () => {
+  for (const mount of [root, untraced]) await runOk("env", caseOn(mount, "write_across_cut", String(mount.pid)));
 });
 
 test.each(["there", "here"])("another mount's chmod and chown apply to the next open of a followed file that grows %s", async (writer) => {

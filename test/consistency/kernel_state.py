@@ -4,10 +4,13 @@ import contextlib
 import mmap
 import multiprocessing
 import os
+import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -92,6 +95,43 @@ def growing_mapping() -> None:
             mapped.resize(len(expected))
     os.fsync(fd)
     assert THERE.read_bytes() == expected
+
+
+def write_across_cut(mount_pid: str) -> None:
+    """A write has copied its bytes into the page of another mount's truncate, and waits for a later page, whose READ lowers the size."""
+    page = mmap.PAGESIZE
+    HERE.write_bytes(b"x" * 16 * page)
+    fd = os.open(HERE, os.O_RDWR)
+    os.truncate(THERE, page + 1000)
+    # After this write, the next one need not ask for the file's capabilities.
+    os.pwrite(fd, b"x", 0)
+    with ThreadPoolExecutor() as threads:
+        wchan = Path(f"/proc/self/task/{threads.submit(threading.get_native_id).result()}/wchan")
+        os.kill(int(mount_pid), signal.SIGSTOP)
+        try:
+            os.posix_fadvise(fd, 4 * page, page, os.POSIX_FADV_WILLNEED)
+            writing = threads.submit(os.pwrite, fd, b"w" * 5 * page, page)
+            # An idle thread waits in a futex, and a running one shows 0.
+            while (place := wchan.read_text()) == "0" or "futex" in place:
+                time.sleep(PAUSE_S)
+        finally:
+            os.kill(int(mount_pid), signal.SIGCONT)
+    assert writing.result() == 5 * page
+    assert THERE.read_bytes() == HERE.read_bytes() == b"x" * page + b"w" * 5 * page
+
+
+def writes_after_cuts() -> None:
+    """Followers lower the size after each of another mount's truncates, while writes cross the new end. Every other one has only zeros."""
+    page = mmap.PAGESIZE
+    HERE.write_bytes(b"x" * 8 * page)
+    fd, reader = os.open(HERE, os.O_RDWR), os.open(HERE, os.O_RDONLY)
+    with repeating(partial(follow, reader), partial(seek_end, reader)):
+        for attempt in range(ROUNDS):
+            data = bytes([attempt % 2]) * 3 * page
+            os.truncate(THERE, page + 1000)
+            time.sleep(attempt % 5 * PAUSE_S / 4)
+            assert os.pwrite(fd, data, page) == len(data)
+            assert THERE.read_bytes() == b"x" * page + data, attempt
 
 
 def own_appends() -> None:

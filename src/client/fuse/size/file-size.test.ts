@@ -34,13 +34,14 @@ function followedLog() {
     pages: { wasRead: true },
     attributes: { bounds, trackSize: () => bounds },
   };
-  const file = new FileSize(view, { vfs: { getattr: () => shown }, notifier, probe: { isUsable: true, stat } });
+  const probe = { isUsable: true, stat };
+  const file = new FileSize(view, { vfs: { getattr: () => shown }, notifier, probe });
   const nothing = () => ({ pieces: [] });
   const append = () => {
     shown.size += 100;
     return file.beforeWriteReply(WRITER, shown.size);
   };
-  return { file, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
+  return { file, view, probe, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
 }
 
 test("a truncate's reply waits for a raise that is on its way", async () => {
@@ -78,6 +79,17 @@ test("a READ waits for a writer that runs only after an open with O_TRUNC, and t
   file.noteRequestOf(WRITER);
   await reading;
   expect(kernel.size).toBe(0);
+});
+
+test("without a probe, a write whose bytes a reply's size has zeroed is refused once", async () => {
+  const { file, view, probe, shown } = followedLog();
+  Object.assign(probe, { isUsable: false, stat: async () => null });
+  view.openers.hasCachedWriters = true;
+  shown.size = 60;
+  await file.align();
+  const write = () => file.requireUncut(50, Buffer.alloc(20).fill(1, 0, 10));
+  expect(write).toThrow("EINTR");
+  expect(write).not.toThrow();
 });
 
 test("a READ repeats a lowering that the kernel has ignored", async () => {
