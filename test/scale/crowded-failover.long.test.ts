@@ -1,4 +1,7 @@
-/** A failover to a node that needs far longer than the grace period to admit its tenant's clients. */
+/**
+ * A failover to a node that needs far longer than the grace period to admit its tenant's clients. It needs an otherwise idle machine:
+ * beside heavy use of the disk, the throttled nodes drop connections.
+ */
 import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";

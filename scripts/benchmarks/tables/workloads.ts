@@ -18,6 +18,8 @@ const RANDOM_READS = 1_024;
 const RANDOM_WRITE_MIB = 8;
 /** Write-behind may defer the last 150 files beyond a turn, so a turn must have many more. */
 const SMALL = { files: 1_000, fileBytes: 4_096, filesPerDirectory: 100 };
+/** A median needs many mounts, because one can be faster than another throughout. passthrough_ll also keeps every file open. */
+const CREATE_ROUNDS_PER_MOUNT = 4;
 const PARALLEL_PROCESSES = 4;
 /** A directory of this repository with about 300 files. */
 const SOURCE_TREE = "HEAD:src/cli";
@@ -106,8 +108,11 @@ async function timeSmall(
 
 const smallCreates: Scenario = {
   rows: rowsOf("files/s", "small-create"),
-  rounds: 30,
-  round: (round) => round.inTurn((contender) => timeSmall(contender, "small-create", "create", round.number)),
+  rounds: 64,
+  async round(round) {
+    if (round.number % CREATE_ROUNDS_PER_MOUNT === 0) await round.together(({ filesystem }) => filesystem.remount());
+    await round.inTurn((contender) => timeSmall(contender, "small-create", "create", round.number));
+  },
 };
 
 const smallChanges: Scenario = {
