@@ -179,7 +179,7 @@ static void visit_file(long file) {
 
 /* The processes share the files of an epoch, and otherwise the directories. All parts of an epoch follow one order. */
 static void visit_dataset(void) {
-  srandom(seed);
+  if (parts > 1) srandom(seed);
   long *order = order_of(count, is("epoch")), run = is("epoch") ? 1 : files_per_directory;
   if (is("create") && mkdir(target, 0755) != 0) err(1, "%s", target);
   for (long process = 0; process < processes; process++) {
