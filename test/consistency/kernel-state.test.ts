@@ -11,6 +11,7 @@ import { allowExpiredWaits, requireNoExpiredWaits } from "../support/mount/expir
 import { DROP_KERNEL_CACHE } from "../support/mount/kernel-cache.ts";
 import { probeProcesses } from "../support/mount/mount-processes.ts";
 import { untilDisconnected } from "../support/mount/outage.ts";
+import { mountWithoutProbe } from "../support/mount/without-probe.ts";
 
 const ROUNDS = Math.ceil(OPERATIONS / 200);
 
@@ -29,7 +30,7 @@ afterAll(cleanUp);
 
 let files = 0;
 /** The arguments of env(1) that run a case with its file in the top directory. */
-function caseOn(here: TestMount, name: string, ...args: string[]): string[] {
+function caseOn(here: { path: string }, name: string, ...args: string[]): string[] {
   const file = `${++files}-${name}`;
   const paths = [here, here === root ? untraced : root].map(({ path }) => join(path, file));
   const variables = [`ROUNDS=${ROUNDS}`, `PYTHONPATH=${join(import.meta.dir, "../random")}`];
@@ -56,6 +57,11 @@ test.each([
 
 test("[SHARE-3] a write keeps its bytes if the kernel takes another mount's truncate between their copy and their request", async () => {
   for (const mount of [root, untraced]) await runOk("env", caseOn(mount, "write_across_cut", String(mount.pid)));
+});
+
+test("[DIFF-11] without a probe, a stalled write is repeated if another mount's truncate has zeroed its bytes", async () => {
+  const source = [join(untraced.path, "source"), String(untraced.pid)];
+  await runOk("env", caseOn(await mountWithoutProbe(node), "stalled_write_across_cut", ...source));
 });
 
 test.each(["there", "here"])("another mount's chmod and chown apply to the next open of a followed file that grows %s", async (writer) => {

@@ -46,6 +46,24 @@ def repeating(*steps: Callable[[], object]) -> Iterator[None]:
     assert not any(child.exitcode for child in children)
 
 
+@contextlib.contextmanager
+def stopped(pid: str) -> Iterator[None]:
+    os.kill(int(pid), signal.SIGSTOP)
+    try:
+        # The signal reaches each thread separately, and one that still runs could serve a request.
+        while any(task.joinpath("stat").read_text().rpartition(")")[2].split()[0] != "T" for task in Path(f"/proc/{pid}/task").iterdir()):
+            time.sleep(PAUSE_S)
+        yield
+    finally:
+        os.kill(int(pid), signal.SIGCONT)
+
+
+def await_blocked(thread: int) -> None:
+    """Returns when a thread of this process waits for a mount. An idle one waits in a futex, and a running one shows 0."""
+    while (place := Path(f"/proc/self/task/{thread}/wchan").read_text()) == "0" or "futex" in place:
+        time.sleep(PAUSE_S)
+
+
 def follow(fd: int) -> None:
     os.pread(fd, 4096, max(0, os.fstat(fd).st_size - 100))
 
@@ -105,19 +123,36 @@ def write_across_cut(mount_pid: str) -> None:
     os.truncate(THERE, page + 1000)
     # After this write, the next one need not ask for the file's capabilities.
     os.pwrite(fd, b"x", 0)
-    with ThreadPoolExecutor() as threads:
-        wchan = Path(f"/proc/self/task/{threads.submit(threading.get_native_id).result()}/wchan")
-        os.kill(int(mount_pid), signal.SIGSTOP)
-        try:
+    with ThreadPoolExecutor(1) as threads:
+        thread = threads.submit(threading.get_native_id).result()
+        with stopped(mount_pid):
             os.posix_fadvise(fd, 4 * page, page, os.POSIX_FADV_WILLNEED)
             writing = threads.submit(os.pwrite, fd, b"w" * 5 * page, page)
-            # An idle thread waits in a futex, and a running one shows 0.
-            while (place := wchan.read_text()) == "0" or "futex" in place:
-                time.sleep(PAUSE_S)
-        finally:
-            os.kill(int(mount_pid), signal.SIGCONT)
+            await_blocked(thread)
     assert writing.result() == 5 * page
     assert THERE.read_bytes() == HERE.read_bytes() == b"x" * page + b"w" * 5 * page
+
+
+def stalled_write_across_cut(source: str, source_pid: str) -> None:
+    """A write has copied its bytes into the page of another mount's truncate, and waits for the rest of its buffer, on a third mount."""
+    page = mmap.PAGESIZE
+    HERE.write_bytes(b"x" * 16 * page)
+    fd = os.open(HERE, os.O_RDWR)
+    Path(source).write_bytes(b"w" * page)
+    source_fd = os.open(source, os.O_RDONLY)
+    os.posix_fadvise(source_fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    os.truncate(THERE, page + 1000)
+    with mmap.mmap(source_fd, page, access=mmap.ACCESS_READ) as rest, ThreadPoolExecutor(1) as threads:
+        # After this write, the next one need not ask for the file's capabilities.
+        os.pwrite(fd, b"x", 0)
+        thread = threads.submit(threading.get_native_id).result()
+        with stopped(source_pid):
+            # Python repeats a call that fails with EINTR.
+            writing = threads.submit(os.pwritev, fd, [b"w" * page, rest], page)
+            await_blocked(thread)
+            assert os.fstat(fd).st_size == page + 1000
+    assert writing.result() == 2 * page
+    assert THERE.read_bytes() == HERE.read_bytes() == b"x" * page + b"w" * 2 * page
 
 
 def writes_after_cuts() -> None:
