@@ -1,6 +1,6 @@
 /**
  * A failover to a node that needs far longer than the grace period to admit its tenant's clients. It needs an otherwise idle machine:
- * beside heavy use of the disk, the throttled nodes drop connections.
+ * on a busy one, a throttled node misses the renewal of its etcd lease, and then drops its connections.
  */
 import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
