@@ -3,13 +3,14 @@
  * of src/client/fuse/size, and its races. vm/kernel-suite.ts runs the random ones on old kernels.
  */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { constants, renameSync } from "node:fs";
+import { constants } from "node:fs";
 import { join } from "node:path";
 import { MIXED, MIXED_DRIVER, MIXED_QUOTA, MIXED_WITH_UPGRADES } from "../random/mixed-operations.ts";
 import { MountsModel } from "../random/mounts-model.ts";
 import { timeoutMs } from "../random/same-as-local.ts";
 import { OPERATIONS } from "../random/settings.ts";
-import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { mountWithoutProbe } from "../support/mount/without-probe.ts";
 
 const SIZE = { suite: "model-mixed", operations: OPERATIONS / 4, sequenceMax: 60 };
 const RACE_ROUNDS = Math.ceil(OPERATIONS / 100);
@@ -32,18 +33,6 @@ async function mountWithProbe(node: TestNode, tenant: string, via: string[] = []
   return { path, upgrade: `${via.join(" ")} '${KISEKI}' mount --replace '${path}'`, hasProbe: true };
 }
 
-/** The probe cannot find a mount whose parent directory was renamed. Neither can a command, so an upgrade undoes that for a moment. */
-async function mountWithoutProbe(node: TestNode, tenant: string): Promise<ModelMount> {
-  const directory = tempDirectory();
-  const [former, renamed] = [join(directory, "former"), join(directory, "renamed")];
-  const { path } = await TestMount.mount(node, { tenant, path: join(former, "mnt") });
-  renameSync(former, renamed);
-  const restore = () => renameSync(renamed, former);
-  onCleanUp({ end: restore, endNow: restore });
-  const upgrade = `mv '${renamed}' '${former}'; trap "mv '${former}' '${renamed}'" EXIT; '${KISEKI}' mount --replace '${path}'`;
-  return { path: join(renamed, "mnt"), upgrade, hasProbe: false };
-}
-
 let mounts: Record<string, ModelMount>;
 beforeAll(async () => {
   const node = await TestNode.start();
@@ -51,7 +40,7 @@ beforeAll(async () => {
   mounts = {
     root: await mountWithProbe(node, "t"),
     user: await mountWithProbe(node, "t", WITHOUT_CAPABILITIES),
-    moved: await mountWithoutProbe(node, "u"),
+    moved: { ...(await mountWithoutProbe(node, "u")), hasProbe: false },
     peer: await mountWithProbe(node, "u"),
   };
   for (const tenant of ["t", "u"])
@@ -193,6 +182,24 @@ test("[SHARE-3] without a probe, a lookup does not hide another mount's size fro
   // A new process has not yet found out that its probe fails.
   const round = [here("upgrade", PLAIN), ...shrink, ...grow, here("upgrade", PLAIN), ...grow, ...shrink];
   await model.check([...MIXED.setup, ...round, ...round]);
+  await model.end();
+});
+
+test("[SHARE-3] without a probe, cached bytes beyond the end do not hide another mount's truncate from a seek", async () => {
+  const model = await modelOf("moved peer");
+  const cached = [there("chmod", PLAIN, 0o600), here("write", PLAIN, "sync", 1_000, 40_000, 1), here("load", PLAIN, 4_090, 4_096)];
+  const shrink = [...MIXED.setup, ...cached, there("truncate", PLAIN, 4_090)];
+  // In the first round, the mount may have yet to find out that its probe fails.
+  for (const more of [[], [], [here("write", PLAIN, "uring", 4_096, 1, 5)]])
+    await model.check([...shrink, ...more, here("seek_end", APPENDER)]);
+  await model.end();
+});
+
+test("[SHARE-3] without a probe, a lookup does not hide another mount's buffered append from a seek", async () => {
+  const model = await modelOf("moved peer");
+  const shrink = [here("write", PLAIN, "sync", 0, 40_000, 1), here("truncate", PLAIN, 2_500), here("upgrade", PLAIN)];
+  const append = [there("utime", DIRECT, 1), there("write", PLAIN, "aio", 2_500, 1, 7), here("name_in_top", DIRECT, "link", 1)];
+  for (let round = 0; round < 4; round++) await model.check([...MIXED.setup, ...shrink, ...append]);
   await model.end();
 });
 

@@ -34,14 +34,15 @@ function followedLog() {
     pages: { wasRead: true },
     attributes: { bounds, trackSize: () => bounds },
   };
-  const probe = { isUsable: true, stat };
-  const file = new FileSize(view, { vfs: { getattr: () => shown }, notifier, probe });
+  const probe = { isUsable: true, stat, checkMountpoint() {} };
+  const vfs = { getattr: () => shown };
+  const file = new FileSize(view, { vfs, notifier, probe });
   const nothing = () => ({ pieces: [] });
   const append = () => {
     shown.size += 100;
     return file.beforeWriteReply(WRITER, shown.size);
   };
-  return { file, view, probe, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
+  return { file, view, vfs, probe, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
 }
 
 test("a truncate's reply waits for a raise that is on its way", async () => {
@@ -90,6 +91,15 @@ test("without a probe, a write whose bytes a reply's size has zeroed is refused 
   const write = () => file.requireUncut(50, Buffer.alloc(20).fill(1, 0, 10));
   expect(write).toThrow("EINTR");
   expect(write).not.toThrow();
+});
+
+test("without a probe, a lookup of a truncated file succeeds although other mounts cannot be asked for their sizes", async () => {
+  const { file, vfs, probe, shown } = followedLog();
+  probe.isUsable = false;
+  shown.size = 60;
+  using getattr = spyOn(vfs, "getattr").mockRejectedValue(new Error("EIO"));
+  expect((await file.lookupReply(shown)).size).toBe(60);
+  expect(getattr).toHaveBeenCalledTimes(1);
 });
 
 test("a READ repeats a lowering that the kernel has ignored", async () => {
