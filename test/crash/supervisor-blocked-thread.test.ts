@@ -16,12 +16,17 @@ afterAll(cleanUp);
 /** The value of /proc/PID/wchan, by kernel version. */
 const WAITS_FOR_PAGE = "folio_wait|folio_lock|wait_on_page|lock_page";
 
-/** After a line of input: reads the file's last page, and appends to the file while that read waits. Then prints the file's end. */
-const READ_AND_APPEND = `
-import os, re, sys, threading, time
+/**
+ * After a line of input: reads the file's last page, and writes its first byte while that read waits. Then prints both written bytes.
+ * The writer was opened to append, so it bypasses the page cache, and the mount invalidates all pages from its offset on. An append would
+ * not get that far, because newer kernels wait for a write's own page before they send it.
+ */
+const READ_AND_WRITE = `
+import fcntl, os, re, sys, threading, time
 path = sys.argv[1]
 reader, writer = os.open(path, os.O_RDONLY), os.open(path, os.O_WRONLY | os.O_APPEND)
 size = os.fstat(reader).st_size + os.write(writer, b"1")
+fcntl.fcntl(writer, fcntl.F_SETFL, 0)
 def read():
     try: os.pread(reader, 1, size - 1)
     except OSError: pass  # before Linux 6.9 a call in flight fails
@@ -30,10 +35,11 @@ print("open", flush=True)
 input()
 thread.start()
 while not re.search("${WAITS_FOR_PAGE}", open(f"/proc/self/task/{thread.native_id}/wchan").read()): time.sleep(0.01)
-try: os.write(writer, b"2")
+print("reading", flush=True)
+try: os.pwrite(writer, b"2", 0)
 except OSError: pass
 thread.join()
-print(os.pread(reader, 2, size - 1).decode(), flush=True)
+print((os.pread(reader, 1, size - 1) + os.pread(reader, 1, 0)).decode(), flush=True)
 `;
 
 function hasBlockedThread(pid: number): boolean {
@@ -83,11 +89,13 @@ async function mount(): Promise<string> {
 /** Returns when a thread of the mount process is blocked. The node is frozen then. */
 async function blockInvalidation(path: string, name: string): Promise<{ application: Dialog; pid: number }> {
   await runOk("dd", ["if=/dev/urandom", `of=${join(path, name)}`, "bs=1000000", "count=1", "oflag=direct", "status=none"]);
-  const application = new Dialog("python3", ["-c", READ_AND_APPEND, join(path, name)]);
+  const application = new Dialog("python3", ["-c", READ_AND_WRITE, join(path, name)]);
   expect(await application.line()).toBe("open");
   const pid = findRuntimeEntry(path)?.pid ?? Number.NaN;
   node.freeze();
+  await until(() => node.isFrozen());
   application.say("");
+  expect(await application.line()).toBe("reading");
   await until(() => hasBlockedThread(pid), "an invalidation that waits for the page");
   return { application, pid };
 }
