@@ -50,8 +50,8 @@ def repeating(*steps: Callable[[], object]) -> Iterator[None]:
 def stopped(pid: str) -> Iterator[None]:
     os.kill(int(pid), signal.SIGSTOP)
     try:
-        # The signal reaches each thread separately, and one that still runs could serve a request.
-        while any(task.joinpath("stat").read_text().rpartition(")")[2].split()[0] != "T" for task in Path(f"/proc/{pid}/task").iterdir()):
+        # The main thread can read another request before the signal reaches it.
+        while "State:\tT" not in Path(f"/proc/{pid}/status").read_text():
             time.sleep(PAUSE_S)
         yield
     finally:

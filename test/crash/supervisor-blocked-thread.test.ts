@@ -17,7 +17,7 @@ afterAll(cleanUp);
 const WAITS_FOR_PAGE = "folio_wait|folio_lock|wait_on_page|lock_page";
 
 /**
- * After a line of input: reads the file's last page, and writes its first byte while that read waits. Then prints both written bytes.
+ * After a line of input: reads the file's last page, and writes at offset 0 while that read waits. Then prints both written bytes.
  * The writer was opened to append, so it bypasses the page cache, and the mount invalidates all pages from its offset on. An append would
  * not get that far, because newer kernels wait for a write's own page before they send it.
  */
