@@ -32,11 +32,17 @@ const libc = dlopen("libc.so.6", {
 
 const status = new Uint8Array(STATX_BYTES);
 
-/** Opens a mount's root in a detached copy of it (open_tree(2)). Files below it do not make the original busy. @throws LibcError */
-export function openDetached(mountpoint: string): number {
+/** Creates a detached copy of a mount (open_tree(2)), whose use does not make the original busy. Returns an O_PATH descriptor, or -errno. */
+export function copyMount(mountpoint: string): number {
   const flags = OPEN_TREE_CLONE | O_CLOEXEC | AT_SYMLINK_NOFOLLOW;
   const tree = Number(libc.syscall(SYS_OPEN_TREE, AT_FDCWD, Buffer.from(`${mountpoint}\0`), flags));
-  if (tree < 0) throw new LibcError("open_tree", errno());
+  return tree < 0 ? -errno() : tree;
+}
+
+/** Opens a mount's root in a detached copy of it. @throws LibcError */
+export function openDetached(mountpoint: string): number {
+  const tree = copyMount(mountpoint);
+  if (tree < 0) throw new LibcError("open_tree", -tree);
   try {
     const root = libc.openat(tree, Buffer.from(".\0"), OPEN_FLAGS);
     if (root < 0) throw new LibcError("openat", errno());

@@ -10,7 +10,7 @@ import { withTimeout } from "#common/async/timeout.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
 import { createThreadLogger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
-import { runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { type ReadyProcess, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
 import { whileServing } from "#common/process/lifecycle/stop-signal.ts";
 import { startSession } from "#ffi/libc/session.ts";
@@ -36,17 +36,17 @@ type MountProcessConfig = Started & { readonly supervisorSocket: string | null }
 export async function startInBackground(config: Started, credentials: Credentials, stop: AbortSignal): Promise<void> {
   const isPassed = passedDeviceOf(config.mountpoint) !== null;
   const logFile = logFileOf(config);
-  await startMountProcess(await planLaunch({ ...config, logFile }, false), null, credentials, stop);
-  if (!isPassed) await confirm(config.mountpoint, logFile);
+  const ready = await startMountProcess(await planLaunch({ ...config, logFile }, false), null, credentials, stop);
+  if (!isPassed) await confirm(ready, config.mountpoint, logFile);
 }
 
-/** Returns the process's pid once it serves the mount. @throws CommandError */
+/** Returns once the process serves the mount. Its response is its pid. @throws CommandError */
 export async function startMountProcess(
   launch: MountLaunch<Started>,
   supervisorSocket: string | null,
   credentials: Credentials,
   stop: AbortSignal,
-): Promise<number> {
+): Promise<ReadyProcess<number>> {
   const config = { ...launch.config, supervisorSocket };
   const start = {
     launch,
@@ -61,14 +61,14 @@ export async function startMountProcess(
     isDetached: config.supervisorSocket === null && config.replaces !== null,
     interrupted: config.replaces === null ? "interrupted; nothing is mounted" : "interrupted; the old process still serves the mount",
   };
-  const pid = await startBackground<MountProcessConfig, number>(start, stop);
+  const ready = await startBackground<MountProcessConfig, number>(start, stop);
   addToUtab(config.mountpoint);
-  return pid;
+  return ready;
 }
 
-/** Stats the mount's root, as an application would. */
-async function confirm(mountpoint: string, logFile: string): Promise<void> {
-  await withTimeout(stat(mountpoint), READY_STAT_TIMEOUT_MS, () => {
+/** Stats the mount's root, as an application would, and waits until the mount can be unmounted. */
+async function confirm(ready: ReadyProcess<number>, mountpoint: string, logFile: string): Promise<void> {
+  await withTimeout(Promise.all([stat(mountpoint), ready.untilSettled()]), READY_STAT_TIMEOUT_MS, () => {
     throw new CommandError(
       ExitStatus.failure,
       `${mountpoint} is mounted but does not respond; see ${logFile}, or unmount it with: kiseki umount --lazy ${mountpoint}`,
@@ -107,11 +107,11 @@ export async function runMountProcess(): Promise<void> {
     const config = withinMemory(job.config, job.log, staysInCgroup ? "self" : replacedPid);
     const afterJob = new AbortController();
     const stop = AbortSignal.any([job.stop, afterJob.signal]);
-    const tell = (): void => {
+    const tell = (settled: Promise<void>): void => {
       if (supervisorSocket === null) startSession();
       outlastJob(job.config, afterJob);
       try {
-        onReady(process.pid);
+        onReady(process.pid, settled);
       } catch (error) {
         // The parent was killed. After a handover, applications already use this process, so it must continue.
         if (replaces === null) throw error;

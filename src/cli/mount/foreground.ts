@@ -24,7 +24,7 @@ export async function superviseInForeground(config: Started, credentials: Creden
   let fds: KeptDescriptors;
   try {
     using socket = withSocketPath(supervisorSocket, (path) => new DescriptorSocket(path));
-    pid = await startMountProcess(launch, supervisorSocket, credentials, stop);
+    pid = (await startMountProcess(launch, supervisorSocket, credentials, stop)).response;
     const [device, memory] = [socket.receive(), socket.receive()];
     if (device === null || memory === null) throw new Error("the mount process did not send its file descriptors");
     fds = { device, memory };

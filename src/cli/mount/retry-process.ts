@@ -25,7 +25,7 @@ export async function startRetryProcess({ config, credentials }: MountAttempts, 
     secrets: credentials === null ? new Uint8Array() : encodeCredentials(credentials),
     interrupted: "interrupted; nothing is mounted",
   };
-  return await startBackground<RetryConfig, string>(start, stop);
+  return (await startBackground<RetryConfig, string>(start, stop)).response;
 }
 
 /** The body of `kiseki mount-retry`. */

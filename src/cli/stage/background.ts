@@ -92,7 +92,7 @@ async function startDaemon(
 ): Promise<Pick<LivePool, "place" | "client">> {
   const start = async (cachePoolId: string | null): Promise<Pick<LivePool, "place" | "client">> => {
     const logFile = config.logFile ?? writableLogFile("stage.log");
-    const { pool } = await startBackground<ClientConfig, StageDaemonReady>(
+    const { response } = await startBackground<ClientConfig, StageDaemonReady>(
       {
         command: ["stage-process", printable(paths[0] ?? "")],
         name: "the staging daemon",
@@ -103,7 +103,7 @@ async function startDaemon(
       },
       stop,
     );
-    const [place] = poolPlaces(config.cacheDir, { tenant: credentials.tenant, id: pool });
+    const [place] = poolPlaces(config.cacheDir, { tenant: credentials.tenant, id: response.pool });
     if (place === undefined) throw new CommandError(ExitStatus.failure, `the staging daemon ended at once; see ${logFile}`);
     return { place, client: controlOf(place) };
   };

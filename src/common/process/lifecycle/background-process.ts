@@ -1,7 +1,7 @@
 /**
  * Daemonizes a command; both ends are in this file. JavaScript cannot fork, so the binary starts itself again, detached, in its own session
  * and in /. Settings and keys go through standard input, never through arguments or the environment. The child reports readiness or failure
- * in one line on standard output, and afterwards only logs.
+ * in one line on standard output. It closes that output when its start is complete, and afterwards only logs.
  *
  * The rest of a daemon's life is in this directory: own-command.ts gives its command and environment, runtime-file.ts and pid-file.ts let
  * other processes find it, stop-signal.ts handles its signals, and end-by-force.ts kills it. ../system/ reads /proc and /sys, and lists the
@@ -11,6 +11,7 @@
 import { closeSync, constants, existsSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
 import { dirname } from "node:path";
 import { createThreadLogger, type Logger, reopenLog } from "#common/log.ts";
+import { replaceInherited } from "#ffi/libc/libc.ts";
 import { CommandError, ExitStatus, type Failure } from "../failure.ts";
 import { STANDARD_ERROR } from "../standard-error.ts";
 import { lowLimits } from "../system/process-limits.ts";
@@ -75,11 +76,17 @@ export interface BackgroundStart<C> {
   readonly interrupted: string;
 }
 
+export interface ReadyProcess<R> {
+  readonly response: R;
+  /** Waits until the child has also finished the steps of its start that follow its response, or has exited. */
+  untilSettled(): Promise<void>;
+}
+
 /**
  * Starts the process and returns its response once it is ready. It then outlives this process.
  * @throws CommandError with the child's message and exit status
  */
-export async function startBackground<C, R>(start: BackgroundStart<C>, stop: AbortSignal): Promise<R> {
+export async function startBackground<C, R>(start: BackgroundStart<C>, stop: AbortSignal): Promise<ReadyProcess<R>> {
   if (stop.aborted) throw new CommandError(ExitStatus.failure, start.interrupted);
   const { logFile, name, passed = null } = start;
   const { command, argv0, env, errorFile } = start.launch ?? defaultLaunch(logFile);
@@ -116,7 +123,11 @@ export async function startBackground<C, R>(start: BackgroundStart<C>, stop: Abo
   }
   child.unref();
   for (const warning of response.warnings ?? []) process.stderr.write(`kiseki: warning: ${warning}\n`);
-  return response.ready;
+  const untilSettled = async (): Promise<void> => {
+    // Only the end of the output follows the response.
+    await child.stdout.getReader().read();
+  };
+  return { response: response.ready, untilSettled };
 }
 
 function defaultLaunch(logFile: string | null): Launch {
@@ -134,6 +145,7 @@ async function readResponse<R>(stream: ReadableStream<Uint8Array>): Promise<Resp
     if (done) return null;
     received += decoder.decode(value, { stream: true });
   }
+  reader.releaseLock();
   return JSON.parse(received.slice(0, received.indexOf("\n"))) as Response<R>;
 }
 
@@ -154,8 +166,8 @@ export interface BackgroundJob<C, R> {
   readonly secrets: Uint8Array;
   readonly log: Logger;
   readonly stop: AbortSignal;
-  /** Call it once, to release the parent. */
-  readonly onReady: (response: R) => void;
+  /** Call it once, to release the parent. `settled` stands for the remaining steps of the start, and must not reject. */
+  readonly onReady: (response: R, settled?: Promise<void>) => void;
 }
 
 /** The child's end. A failure of `main` before readiness is sent to the parent. A later or unexpected one is logged. */
@@ -168,11 +180,12 @@ export async function runBackground<C extends { logLevel: Parameters<typeof crea
   const config = JSON.parse(new TextDecoder().decode(input.subarray(0, end))) as C;
   const log = createThreadLogger(config.logLevel, config.logFile);
   let hasResponded = false;
-  const respond = (message: Response<R>): void => {
+  const respond = (message: Response<R>, settled?: Promise<void>): void => {
     if (hasResponded) return;
     hasResponded = true;
     writeSync(1, `${JSON.stringify(message)}\n`);
-    detachFromTerminal();
+    if (settled === undefined) detachFromTerminal();
+    else void settled.then(detachFromTerminal);
   };
   try {
     await main({
@@ -180,7 +193,7 @@ export async function runBackground<C extends { logLevel: Parameters<typeof crea
       secrets: input.subarray(end + 1),
       log,
       stop: whileServing(() => reopenLog(log)),
-      onReady: (ready) => respond({ ready, warnings: takeStartupWarnings() }),
+      onReady: (ready, settled) => respond({ ready, warnings: takeStartupWarnings() }, settled),
     });
   } catch (error) {
     const failure = describe(error);
@@ -193,9 +206,7 @@ export async function runBackground<C extends { logLevel: Parameters<typeof crea
 
 /** Redirects standard input and output to /dev/null, so that their numbers are not reused once the parent's pipes are gone. */
 function detachFromTerminal(): void {
-  for (const fd of [0, 1]) {
-    closeSync(fd);
-    // The lowest free number is taken (open(2)).
-    openSync("/dev/null", "r+");
-  }
+  const nothing = openSync("/dev/null", "r+");
+  for (const fd of [0, 1]) replaceInherited(nothing, fd);
+  closeSync(nothing);
 }
