@@ -3,7 +3,7 @@
 
 import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { DEADLINE_MS } from "../deadline.ts";
+import { DEADLINE_MS, until } from "../deadline.ts";
 import { isMounted } from "../mount/test-mount.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
@@ -154,6 +154,8 @@ export class FailingDisk {
   /** Unmounts, heals the disk, checks the filesystem and mounts it again. The disk must not be in use. */
   async repair(): Promise<void> {
     await runOk("umount", [this.path]);
+    // A copy in another mount namespace keeps the failed filesystem alive, and the next mount would get it back.
+    await until(async () => (await runOk("losetup", ["--associated", this.#device])) === "", "the disk's last mount to end");
     this.heal();
     const { status, stdout } = await run("e2fsck", ["-f", "-p", this.#device]);
     // e2fsck(8): 1 is "errors corrected".
