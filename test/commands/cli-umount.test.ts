@@ -8,14 +8,13 @@ import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../suppor
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded, mountProcesses } from "../support/mount/mount-processes.ts";
-import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 
 /** With a running node, the process exits as soon as everything is flushed. */
 const END_TIMEOUT_MS = 20_000;
 /** Without a node, it tries to flush dirty data for half a minute. */
 const HOPELESS_END_TIMEOUT_MS = 70_000;
-/** Prints a line once its mount namespace has copies of this file's mounts, and of no others. */
-const CONTAINER = ["unshare", "--mount", "bash", "-c", `${FORGET_OTHER_MOUNTS}; echo; exec sleep 600`];
+/** Prints a line once its mount namespace has copies of this file's mounts. */
+const CONTAINER = ["unshare", "--mount", "bash", "-c", "echo; exec sleep 600"];
 
 let node: TestNode;
 let args: string[];

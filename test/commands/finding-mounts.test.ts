@@ -7,7 +7,6 @@ import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../suppor
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
-import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 
 let node: TestNode;
 let args: string[];
@@ -27,7 +26,7 @@ async function mounted(...options: string[]): Promise<string> {
 
 /** As from outside the mount's container: with an empty /run, and without a view of its processes. */
 function fromOutside(...command: string[]): ReturnType<typeof run> {
-  const script = `${FORGET_OTHER_MOUNTS}; mount -t tmpfs none /run && exec "$@"`;
+  const script = 'mount -t tmpfs none /run && exec "$@"';
   return run("unshare", ["--mount", "--pid", "--fork", "--mount-proc", "sh", "-c", script, "sh", KISEKI, ...command]);
 }
 

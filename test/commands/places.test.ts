@@ -22,7 +22,7 @@ const failed = (status: number, text: string) => ({ status, stderr: expect.strin
 
 beforeAll(async () => {
   node = await TestNode.start();
-  // A location is staged in any mount of this user that has the tenant, also in that of another test file.
+  // A location is staged in any mount of this user that has the tenant, so the tenant has an unusual name.
   mount = await TestMount.mount(node, { tenant: "places", args: ["-o", "trash_days=1"] });
   const connection = { KISEKI_DATA_ADDR: node.addr, KISEKI_CREDENTIALS: await node.credentials("places"), KISEKI_TENANT: "places" };
   env = { ...process.env, ...connection, KISEKI_CACHE_DIR: tempDirectory(), PATH: `${dirname(KISEKI)}:${process.env.PATH}` };

@@ -19,7 +19,6 @@ import {
   tempDirectory,
 } from "../support/harness.ts";
 import { killClient, mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
-import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 import { withoutProgress } from "../support/progress.ts";
 
 let node: TestNode;
@@ -210,7 +209,7 @@ test.each([
   ["has a file open", 'exec 5< "$0/copied"', 1],
 ])("[OUTAGE-5] a copy in another mount namespace keeps the mount only for its open files: it %s", async (_, use, processes) => {
   const job = await start(`echo early > "$1/copied"; ${WAIT}`, ownCacheArguments());
-  const script = `${FORGET_OTHER_MOUNTS}; ${use}; echo; exec sleep 600`;
+  const script = `${use}; echo; exec sleep 600`;
   const container = Bun.spawn(["unshare", "--mount", "bash", "-c", script, job.path], { stdout: "pipe" });
   try {
     await container.stdout.getReader().read();

@@ -9,7 +9,6 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 
 /** Those of mpi-job.c. */
 const CASES = 10;
@@ -43,7 +42,7 @@ async function wrongFiles(action: "write" | "verify", layer: string, on: readonl
   const bindOwnMount = `mount --bind "$0" "${common}" && exec "$@"`;
   const command = [program, action, join(common, layer), String(ROUNDS)];
   const ranks = on.flatMap(({ path }) => [":", "-n", "1", "unshare", "--mount", "sh", "-c", bindOwnMount, path, ...command]).slice(1);
-  const job = `${FORGET_OTHER_MOUNTS}; ip link set lo up && exec ${MPIRUN} --mca io ${layer} "$@"`;
+  const job = `ip link set lo up && exec ${MPIRUN} --mca io ${layer} "$@"`;
   const output = await runOk("unshare", ["--net", "--mount", "sh", "-c", job, "job", ...ranks], { timeoutMs: JOB_TIMEOUT_MS });
   const lines = output.trimEnd().split("\n");
   expect(lines).toHaveLength(ROUNDS * CASES);

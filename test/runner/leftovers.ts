@@ -1,4 +1,4 @@
-/** Finds and removes the mounts and processes that a test file left behind. */
+/** Finds and kills the processes that a test file left behind. */
 import { readdirSync, readFileSync } from "node:fs";
 
 /** Set to the file's temporary directory. Every process that the file starts inherits it. */
@@ -41,24 +41,4 @@ export async function killLeftProcesses(directory: string, graceMs = EXIT_GRACE_
     await Bun.sleep(POLL_MS);
   }
   return commands;
-}
-
-/** The mountpoints below `directory`, innermost first. */
-export function mountsBelow(directory: string): string[] {
-  const decode = (path: string): string => path.replace(/\\([0-7]{3})/g, (_, octal) => String.fromCharCode(Number.parseInt(octal, 8)));
-  return readFileSync("/proc/self/mountinfo", "utf8")
-    .split("\n")
-    .map((line) => decode(line.split(" ")[4] ?? ""))
-    .filter((path) => path.startsWith(`${directory}/`))
-    .reverse();
-}
-
-/** Detaches every mount below `directory`. Returns the mountpoints. */
-export function unmountBelow(directory: string): string[] {
-  const mountpoints = mountsBelow(directory);
-  for (const path of mountpoints) {
-    const command = process.getuid?.() === 0 ? ["umount", "-l", path] : ["fusermount3", "-u", "-z", path];
-    Bun.spawnSync(command, { stdout: "ignore", stderr: "ignore" });
-  }
-  return mountpoints;
 }

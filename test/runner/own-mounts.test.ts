@@ -7,13 +7,12 @@ afterAll(cleanUp);
 
 const asRunner = (command: string): string => `. scripts/setup.sh; exec_with_own_mounts ${command}`;
 
-test("the leak check sees the runner's mounts, and a machine with shared mounts does not", async () => {
+test("a machine with shared mounts does not see the runner's mounts", async () => {
   const env = {
     TOP: tempDirectory("own-mounts-"),
-    LEAK: `import { mountsBelow } from "./test/runner/leftovers.ts";
-      await Bun.$\`mkdir $TOP/m && mount -t tmpfs none $TOP/m\`; console.log(mountsBelow(process.env.TOP).join())`,
+    MOUNT: 'mkdir "$TOP/m" && mount -t tmpfs none "$TOP/m" && findmnt -no TARGET "$TOP/m"',
   };
-  const machine = `${FORGET_MOUNTS}; mount --make-rshared /; (${asRunner('"$BUN" -e "$LEAK"')}); mountpoint -q "$TOP/m" || echo unseen`;
+  const machine = `${FORGET_MOUNTS}; mount --make-rshared /; (${asRunner('sh -c "$MOUNT"')}); mountpoint -q "$TOP/m" || echo unseen`;
   expect(await runOk("unshare", ["--mount", "bash", "-ec", machine], { cwd: REPO, env })).toBe(`${env.TOP}/m\nunseen\n`);
 });
 

@@ -1,10 +1,11 @@
-/** Runs one test file in its own process and temporary directory, so that a hang, crash or leak affects no other file. */
+/** Runs one test file in its own process, mount namespace and temporary directory, so that a hang, crash or leak affects no other file. */
 import { chmodSync, closeSync, existsSync, mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, join, resolve } from "node:path";
 import { startCpuMeter } from "./cpu-meter.ts";
 import { parseJunit } from "./junit.ts";
-import { killLeftProcesses, MARK, mountsBelow, unmountBelow } from "./leftovers.ts";
+import { killLeftProcesses, MARK } from "./leftovers.ts";
+import { MountNamespace } from "./mount-namespace.ts";
 import { pauseServers } from "./pause-servers.ts";
 import type { Job } from "./plan.ts";
 import { REPO } from "./repo.ts";
@@ -42,11 +43,15 @@ export async function runFile(job: Job, options: RunOptions, abort: AbortSignal)
   const reporter = ["--reporter=junit", `--reporter-outfile=${reportPath}`];
   const priority = job.isBackground ? ["nice", "-n", String(BACKGROUND_NICE)] : [];
   const meter = measuresCpu ? startCpuMeter(basename(directory)) : null;
-  const child = Bun.spawn([...(meter?.via ?? []), ...priority, process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
-    cwd: REPO,
-    env: { ...job.env, KISEKI_TEST_SEED: String(seed), TMPDIR: directory, [MARK]: directory, NO_COLOR: "1" },
-    stdio: ["ignore", outputFd, outputFd],
-  });
+  const mounts = await MountNamespace.create();
+  const child = Bun.spawn(
+    [...(meter?.via ?? []), ...mounts.via, ...priority, process.execPath, "test", ...reporter, resolve(REPO, job.path)],
+    {
+      cwd: REPO,
+      env: { ...job.env, KISEKI_TEST_SEED: String(seed), TMPDIR: directory, [MARK]: directory, NO_COLOR: "1" },
+      stdio: ["ignore", outputFd, outputFd],
+    },
+  );
   closeSync(outputFd);
 
   let stopped = false;
@@ -69,15 +74,18 @@ export async function runFile(job: Job, options: RunOptions, abort: AbortSignal)
   clearTimeout(killTimer);
   const aborted = abort.aborted;
 
-  const leftMounts = unmountBelow(directory);
+  const leftMounts = mounts.unmountBelow(directory);
   const leftProcesses = await (stopped ? killLeftProcesses(directory, 0) : killLeftProcesses(directory));
   // A process that was still starting may have mounted since.
-  leftMounts.push(...unmountBelow(directory));
+  leftMounts.push(...mounts.unmountBelow(directory));
+  const isDetached = mounts.mountsBelow(directory).length === 0;
+  await mounts.end();
   const output = readFileSync(outputPath, "utf8");
   const report = existsSync(reportPath) ? parseJunit(readFileSync(reportPath, "utf8")) : null;
+  // The namespaces of other files keep their copies of the disk until its directory is deleted.
   if (hasDisk) await unmountScratchDisk(directory);
   // Never delete through a mount that could not be detached.
-  if (mountsBelow(directory).length === 0) rmSync(directory, { recursive: true, force: true });
+  if (isDetached) rmSync(directory, { recursive: true, force: true });
   const cpuSeconds = meter?.end();
   if (aborted) return null;
   const judgement = judge({ report, output, status, signal: child.signalCode, overran: stopped, leftMounts, leftProcesses });

@@ -150,6 +150,24 @@ test("a leaked mount and a leaked process fail the run and are removed", async (
   expect((await run("cat", [`/proc/${pid}/cmdline`])).stdout).toBe("");
 });
 
+test("a file sees neither the mounts nor the runtime directory of another file", async () => {
+  const [ready, done] = ["ready", "done"].map((name) => JSON.stringify(join(tempDirectory("step-"), name)));
+  const look = `note(Bun.spawnSync(["sh", "-c", "findmnt -rno SOURCE -S first-file; ls /run/kiseki"]).stdout);`;
+  const mounts = `test("mounts", async () => {
+    await Bun.$\`mkdir $TMPDIR/m && mount -t tmpfs first-file $TMPDIR/m && touch /run/kiseki/entry\`;
+    ${look}
+    mkdirSync(${ready});
+    await until(() => existsSync(${done}));
+    await Bun.$\`umount $TMPDIR/m && rm /run/kiseki/entry\`;
+  });`;
+  const first = fixture("first", mounts);
+  const waits = fixture("waits", `test("waits", () => until(() => existsSync(${ready})));`);
+  // It starts after the mount, so its namespace would begin with a copy.
+  const later = fixture("later", `${look} mkdirSync(${done}); ${PASSES}`);
+  expect(await runAll([first, waits, later])).toMatchObject({ ok: true, last: "3 passed, 0 failed" });
+  expect([first.notes(), later.notes()]).toEqual([["first-file", "entry"], [""]]);
+});
+
 test("a file gets a scratch disk, which is gone afterwards", async () => {
   const notesDisk = 'note(process.env.TMPDIR); note(Bun.spawnSync(["findmnt", "-no", "FSTYPE", process.env.TMPDIR]).stdout);';
   const file = fixture("disk", notesDisk + PASSES);

@@ -13,8 +13,8 @@ import { cleanEnvironment, run } from "../run.ts";
 import { killClient, untilDead } from "./mount-processes.ts";
 
 /**
- * A command for bash in a long-lived private mount namespace. The namespace has copies of the mounts of concurrent tests, and these would
- * keep those mounts alive until it ends. It tries again after a failure, because a test may rename a mountpoint's parent meanwhile.
+ * A command for bash in a long-lived private mount namespace. The namespace has copies of the mounts of the file's other tests, and these
+ * would keep those mounts alive until it ends. It tries again after a failure, because a test may rename a mountpoint's parent meanwhile.
  */
 export const FORGET_MOUNTS =
   "for attempt in 1 2 3 4 5; do if findmnt --raw --noheadings --output TARGET --types fuse.kiseki | xargs --no-run-if-empty umount -i -l 2> /dev/null; then break; fi; done";
