@@ -158,6 +158,24 @@ test("a new KEK is backed up ahead of the interval", async () => {
   await until(async () => (await objects.tenant("t"))?.keys.length === 2, "the backup of the new key");
 });
 
+test("a backup that is requested while another is being written has the changes since that one began", async () => {
+  let gate: PromiseWithResolvers<void> | null = null;
+  let isWaiting = false;
+  const { options, objects, backups, tenant } = await setUp(async (name) => {
+    if (gate === null || name !== "tenant-t" || isWaiting) return;
+    isWaiting = true;
+    await gate.promise;
+  });
+  gate = Promise.withResolvers();
+  await until(() => isWaiting);
+  options.intervalMs = 3_600_000;
+  await tenant.createNamespace("later");
+  const requested = backups.backUpNow(tenant);
+  gate.resolve();
+  await requested;
+  expect((await objects.tenant("t")).namespaces.map(({ name }) => name)).toEqual(["default", "later"]);
+});
+
 test("[BACKUP-16] after a key rotation, the copy of a database has no deleted record", async () => {
   const { tenant, backups, objects, database } = await setUp(async () => undefined);
   const { shard } = tenant.namespace("default");
