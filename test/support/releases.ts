@@ -21,6 +21,8 @@ const COMMITS = {
   "0790f0e": "0790f0ec020eb399a3f7273b8a1523ae143ffc7c",
   /** Release 0.7.0: data format 6, cluster format 7. */
   b296cb5: "b296cb5439ea23928929712ecd176e662958f125",
+  /** Release 0.8.0: data format 6, cluster format 7. */
+  "33b4492": "33b4492f9a741cda9b2035f64c40ab84d75e7c89",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);
