@@ -105,7 +105,8 @@ test.each([
   for (const [name, rest] of Object.entries(CHANGES).filter(([one]) => names.has(one))) {
     const place = flag === "--ca" ? join(dataDir, "pki") : dataDir;
     const { status, stderr } = await run(KISEKI, [...words(`${name} ${rest}`), flag, place], { cwd, env });
-    if (status !== 0) expect(stderr, name).toContain(state === "running" ? "stop it first" : `${dataDir}: its storage node is not running`);
+    const whileRunning = flag === "--ca" && name !== "certificate replace-ca" ? "belongs to another site" : "stop it first";
+    if (status !== 0) expect(stderr, name).toContain(state === "running" ? whileRunning : `${dataDir}: its storage node is not running`);
     expect(await stateOf(live), name).toBe(before);
   }
 });

@@ -7,6 +7,7 @@ import { type ClientsOptions, GROUPINGS, ORDERS } from "./options.ts";
 export function registerClients(program: Command): void {
   withNodeOptions(
     withCaOptions(program.command("clients"), "pki directory of the node: list the clients of all tenants", { connects: true }),
+    { effect: () => "reads" },
   )
     .description(
       "List the clients of a node or cluster, the busiest first. Shows the host, grant label, namespaces and traffic of each client of the tenant, and who waits for whose lock.",

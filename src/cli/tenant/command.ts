@@ -1,5 +1,6 @@
 /** Declares `kiseki tenant`. */
 import type { Command } from "commander";
+import type { Effect } from "../shared/connect/choose-node.ts";
 import { withCaOptions, withDataDir, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
@@ -14,6 +15,11 @@ import type {
   TenantRotateOptions,
   TenantShredOptions,
 } from "./options.ts";
+
+function effectOfLimit(command: Command): Effect {
+  const { bytes, inodes, namespaces } = command.opts<TenantLimitOptions>();
+  return (bytes ?? inodes ?? namespaces) === undefined ? "reads" : "changes";
+}
 
 export function registerTenant(program: Command): void {
   const tenant = program.command("tenant").description("Create and manage tenants, their keys and limits.");
@@ -72,7 +78,7 @@ export function registerTenant(program: Command): void {
     required: true,
     connects: true,
   });
-  withNodeOptions(replaceKey, { optional: true, namesTenant: true })
+  withNodeOptions(replaceKey, { optional: true, namesTenant: true, effect: () => "irreversible" })
     .description(
       "Replace a tenant's key-encryption key. Revokes all of its credentials, so unmount first. Then kiseki tenant rotate --rewrite moves the existing data to the new key. The node must be running.",
     )
@@ -85,7 +91,7 @@ export function registerTenant(program: Command): void {
       const { replaceKeyCommand } = await import("./replace-key.ts");
       await replaceKeyCommand(name, options);
     });
-  withNodeOptions(tenant.command("limit"), { optional: true, namesTenant: true })
+  withNodeOptions(tenant.command("limit"), { optional: true, namesTenant: true, effect: effectOfLimit })
     .description(
       "Set or show the quota of a tenant or a namespace. A running node applies a change within a second. With --data-addr, also shows the usage.",
     )
@@ -131,7 +137,7 @@ export function registerTenant(program: Command): void {
     withCaOptions(tenant.command("shred"), "pki directory of a node: authenticate with a one-time certificate instead of --credentials", {
       connects: true,
     }),
-    { namesTenant: true },
+    { namesTenant: true, effect: () => "irreversible" },
   )
     .description("Destroy a tenant's keys permanently. Its data can never be decrypted again, and its name cannot be reused.")
     .argument("<name>")

@@ -1,5 +1,6 @@
 /** Declares `kiseki tenant issuer`, `grant`, `grants` and `revoke`. */
 import type { Command } from "commander";
+import type { Effect } from "../shared/connect/choose-node.ts";
 import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, TenantRevokeOptions } from "./options.ts";
@@ -7,11 +8,12 @@ import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, Tena
 const CA = "pki directory in a node's data directory; with --data-addr, a copy of it. An issuer's --credentials need none";
 
 export function registerGrants(tenant: Command): void {
-  const declare = (name: string, { connects = false } = {}): Command =>
+  const declare = (name: string, effect: Effect, { connects = false } = {}): Command =>
     withNodeOptions(withCaOptions(tenant.command(name), CA, { connects }), {
       optional: true,
       namesTenant: true,
       usesDirectory: !connects,
+      effect: () => effect,
     }).argument("<name>");
   withRequiredCa(tenant.command("issuer"))
     .description(
@@ -30,7 +32,7 @@ export function registerGrants(tenant: Command): void {
       const { createIssuerCommand } = await import("./issuer.ts");
       await createIssuerCommand(name, options);
     });
-  declare("grant", { connects: true })
+  declare("grant", "changes", { connects: true })
     .description("Issue credentials that are limited to some namespaces and expire. The node must be running.")
     .requiredOption(
       "--namespace <name>",
@@ -47,14 +49,14 @@ export function registerGrants(tenant: Command): void {
       const { grantCommand } = await import("./grant.ts");
       await grantCommand(name, options);
     });
-  declare("grants")
+  declare("grants", "reads")
     .description("List a tenant's grants that have not expired.")
     .option("--json", "print one JSON object per grant")
     .action(async (name: string, options: TenantGrantsOptions) => {
       const { listGrantsCommand } = await import("./grants.ts");
       await listGrantsCommand(name, options);
     });
-  declare("revoke")
+  declare("revoke", "irreversible")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
     .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'")

@@ -7,6 +7,7 @@ import { issueForTenant, recordShredded } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
+import { isOfOtherSite } from "../shared/connect/compare-sites.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
@@ -38,10 +39,11 @@ export async function shredTenantCommand(
       refusal: "the name does not match: nothing was destroyed",
     });
   }
+  const ownPki = options.ca === undefined || (await isOfOtherSite(options.ca, addrs)) ? null : resolve(options.ca);
   const keys = await shred(addrs, tls);
-  if (options.ca !== undefined) {
+  if (ownPki !== null) {
     try {
-      recordShredded(resolve(options.ca), name);
+      recordShredded(ownPki, name);
     } catch (error) {
       withPki(error);
     }

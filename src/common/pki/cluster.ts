@@ -260,13 +260,14 @@ export function replaceRecord(directory: string, record: TenantRecord): void {
 
 /**
  * Issues a new certificate for an existing tenant. Earlier ones stay valid until they expire or are revoked.
+ * @param cutoff takes the place of the tenant's cutoff in the directory
  * @throws PkiError if the tenant is unknown or shredded
  */
-export async function renewTenant(directory: string, tenant: string, days: number): Promise<IssuedTenant> {
+export async function renewTenant(directory: string, tenant: string, days: number, cutoff: string | null = null): Promise<IssuedTenant> {
   const { cluster, ca } = readSigner(directory, tenant);
   const before = tenantRecord(directory, tenant);
   if (before.shredded !== undefined) throw new PkiError(`tenant ${tenant} was shredded: no credentials can decrypt its data`);
-  const { cert, key } = await issueTenant(ca, cluster, tenant, days);
+  const { cert, key } = await issueTenant(cutoff === null ? ca : { ...ca, serialSuffix: cutoff }, cluster, tenant, days);
   const { notAfter, serial } = describeCertificate(cert);
   const now = Date.now();
   const earlier = [...(before.earlier ?? []), { serial: before.serial, expires: before.expires }];

@@ -5,6 +5,7 @@
  *     DIR/pki/                                   see common/pki/cluster.ts
  *     DIR/audit.log  audit.log.1 ...             see access/audit-log.ts
  *     DIR/listen                                 address of the running node, for scripts
+ *     DIR/last-start.json                        where the node last served; see last-start.ts
  *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see tenant/policy/policy-document.ts
  *     DIR/limits.json                            tenant quotas, written by kiseki tenant limit; see space/limits.ts
  *     DIR/quota-scopes.json                      which quotas leave snapshots out; see space/quota-scopes.ts
@@ -62,6 +63,9 @@ export class DataDirectory {
   }
   get listen(): string {
     return join(this.path, "listen");
+  }
+  get lastStart(): string {
+    return join(this.path, "last-start.json");
   }
   get policy(): string {
     return join(this.path, "policy.json");

@@ -11,6 +11,12 @@ import { advanced, hasPosition, newRun, type Position, runsSchema, type Timeline
 const fileSchema = z.object({ runs: runsSchema, isGuest: z.boolean(), term: z.int().optional() });
 type TimelineFile = z.infer<typeof fileSchema>;
 
+/** Identifies a data directory by a file that never changes. A rename keeps the result, and a copy does not. */
+export function homeOf({ pki }: DataDirectory): string {
+  const { ino, birthtimeMs } = statSync(join(pki, "cluster"));
+  return `inode ${ino} ${Math.floor(birthtimeMs)}`;
+}
+
 export class DirectoryTimeline implements Timeline {
   readonly name: string;
   latest: Position | null = null;
@@ -26,10 +32,8 @@ export class DirectoryTimeline implements Timeline {
     this.#file = readStateFile(directory.timeline, fileSchema) ?? { runs: [], isGuest: false };
   }
 
-  /** The identity of a file that never changes: a rename keeps it, and a copy does not. */
   async home(): Promise<string> {
-    const { ino, birthtimeMs } = statSync(join(this.#directory.pki, "cluster"));
-    return `inode ${ino} ${Math.floor(birthtimeMs)}`;
+    return homeOf(this.#directory);
   }
 
   async contains(position: Position): Promise<boolean> {

@@ -9,6 +9,23 @@ const failureSchema = z.object({ error: z.string(), code: z.string().optional() 
 /** The response to GET /address. Nodes before 0.8.0 lack that request. */
 const identitySchema = z.object({ directoryInode: z.string() });
 
+/** What a node's hello tells about its site. Ids are in hexadecimal, and `members` are the addresses of a cluster's live nodes. */
+export interface SiteIdentity {
+  readonly instance: string;
+  readonly startId: string;
+  readonly members: readonly string[];
+}
+
+/** The response to GET /site. `allMembers` includes the stopped nodes. */
+const siteSchema = z.object({ instance: z.string(), startId: z.string(), members: z.array(z.string()), allMembers: z.array(z.string()) });
+export type NodeSite = z.infer<typeof siteSchema>;
+
+/** Returns null if no node responds, or one before 0.9.0. @throws as askNode */
+export async function askSite(directory: DataDirectory, signal: AbortSignal): Promise<NodeSite | null> {
+  const response = await askNode(directory, "/site", { method: "GET", signal });
+  return response?.ok === true ? siteSchema.parse(await response.json()) : null;
+}
+
 /** Sends a POST, unless `init` has another method. null: no node runs, or it has not responded. @throws Error, one line */
 export async function askNode(directory: DataDirectory, path: string, init: BunFetchRequestInit = {}): Promise<Response | null> {
   if (!existsSync(directory.control)) return null;

@@ -9,6 +9,7 @@
  *     GET  /settings        -> {}: the node responds, and takes changes
  *     POST /settings/NAME   -> {result} of the change in settings.ts with this name, whose request is the body; 404 if the node lacks it
  *     POST /share/KIND      -> responds when a cluster's etcd has the node's "files" or "revocations", or the node has all "grants"
+ *     GET  /site            -> {instance, startId, members, allMembers}: what tells the node's site from a copy
  *     GET  /status          -> nodeStatus of all tenants, with the node's address and version
  *
  * A failure is {error: message} with status 400 (a refused change, with the system's `code`), 409 (another backup is running) or 500.
@@ -22,7 +23,7 @@ import { networkOf } from "#common/process/system/network-namespace.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "#node/datadir/snapshot.ts";
 import type { FrozenShards } from "#node/metadata/sqlite/engine.ts";
-import { inodeOf } from "./control-client.ts";
+import { inodeOf, type NodeSite } from "./control-client.ts";
 import type { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, operatorGcSchema, type TenantSwept } from "./operator-gc.ts";
 import { referenceLines } from "./reference-scan.ts";
@@ -46,6 +47,7 @@ export type SharedKind = z.infer<typeof sharedKindSchema>;
 
 export interface ControlledNode extends SnapshotSource {
   readonly address: () => string;
+  readonly site: () => NodeSite;
   readonly settings: SettingsHost;
   readonly share: (kind: SharedKind) => Promise<void>;
   readonly collector: Pick<GarbageCollector, "hold">;
@@ -78,6 +80,7 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
       development: false,
       routes: {
         "/address": { GET: () => Response.json({ address: node.address(), ...identity }) },
+        "/site": { GET: () => Response.json(node.site()) },
         "/status": { GET: async () => Response.json(await node.status()) },
         "/gc": {
           POST: async ({ url }) =>

@@ -2,6 +2,7 @@
 
 import type { Logger } from "#common/log.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
+import { recordStart } from "#node/datadir/last-start.ts";
 import type { ControlledNode } from "#node/maintenance/control-socket.ts";
 import { type NodeControl, serveNodeControl } from "#node/maintenance/control-socket.ts";
 import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "#node/maintenance/gc.ts";
@@ -82,7 +83,8 @@ export class MaintenancePart {
   }
 
   start(sources: ControlSources, stopping: AbortSignal): void {
-    const { directory, database, chunks, reserve, safeguards } = this.#storage;
+    const { directory, database, chunks, member, reserve, safeguards } = this.#storage;
+    recordStart(directory, { instance: member.keys.instance.toHex(), address: sources.address() }, this.#logger);
     this.#control = this.#serveControl(sources);
     reserve.start(this.#logger);
     this.collector.start();
@@ -100,6 +102,12 @@ export class MaintenancePart {
       database,
       collector: this.collector,
       settings: this.settings,
+      site: () => ({
+        instance: member.keys.instance.toHex(),
+        startId: member.keys.start.id.toHex(),
+        members: member.nodes.addresses,
+        allMembers: member.monitor.view()?.report.nodes.map(({ address }) => address) ?? [],
+      }),
       share: async (kind) => {
         if (kind === "files") return await member.shareSettings();
         if (kind === "revocations") return await member.grants.shareRevocations();

@@ -16,7 +16,7 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { askNode } from "#node/maintenance/control-client.ts";
 
 /** A command waits as long for its connection to a node. */
-const RESPONSE_TIMEOUT_MS = 10_000;
+export const RESPONSE_TIMEOUT_MS = 10_000;
 /** The kernel's table of connections can omit one while it changes, so it is read a few times. */
 const TABLE_READS = { everyMs: 50, timeoutMs: 200 };
 
@@ -66,15 +66,25 @@ async function leadsElsewhere(directory: DataDirectory, { address, network }: Li
   return (await whileConnected({ host, port }, arrives)) !== true;
 }
 
-/** Returns null if no node runs in the directory. @throws CommandError; Error, one line */
-export async function nodeAddressOf(directory: DataDirectory): Promise<string | null> {
+/**
+ * Returns null if no node runs in the directory. `address` is null if the node cannot be reached from this network namespace.
+ * @throws CommandError if the node hangs; Error, one line
+ */
+export async function findListener(directory: DataDirectory): Promise<{ listensOn: string; address: string | null } | null> {
   const listener = await askListener(directory);
   if (listener === null) return null;
   const address = listener.address.replace(/^0\.0\.0\.0:/, "127.0.0.1:").replace(/^\[::\]:/, "[::1]:");
-  if (!(await leadsElsewhere(directory, { ...listener, address }))) return address;
+  return { listensOn: listener.address, address: (await leadsElsewhere(directory, { ...listener, address })) ? null : address };
+}
+
+/** Returns null if no node runs in the directory. @throws CommandError; Error, one line */
+export async function nodeAddressOf(directory: DataDirectory): Promise<string | null> {
+  const listener = await findListener(directory);
+  if (listener === null) return null;
+  if (listener.address !== null) return listener.address;
   throw new CommandError(
     ExitStatus.unreachable,
-    `${directory.path}: its storage node listens on ${listener.address} in another network namespace; run the command there, or give --data-addr HOST:PORT`,
+    `${directory.path}: its storage node listens on ${listener.listensOn} in another network namespace; run the command there, or give --data-addr HOST:PORT`,
   );
 }
 

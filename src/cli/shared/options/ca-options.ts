@@ -42,9 +42,8 @@ async function resolveDataDir(command: Command, dataDir: string, connects: boole
 }
 
 /**
- * The rule by which every command chooses its node. A typed --data-addr wins. Otherwise a data directory, or its pki directory, names
- * its own node, and an address from the environment or config.toml never takes its place. With "optional", a stopped node leaves the
- * command without an address, and "none" is for a command that works on the directory itself. @throws CommandError
+ * Selects the node that runs in the directory, unless --data-addr was typed. With "optional", a stopped node leaves the command without an
+ * address, and "none" is for a command that works on the directory itself. @throws CommandError
  */
 export async function useNodeOf(command: Command, directory: DataDirectory, need: "required" | "optional" | "none"): Promise<void> {
   if (command.getOptionValueSource("dataAddr") === "cli") return;
