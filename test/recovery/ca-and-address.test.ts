@@ -23,7 +23,8 @@ const CHANGES = [
 ];
 const IRREVERSIBLE = ["tenant replace-key t --out next.json", "tenant revoke t --all", "tenant shred t --yes"];
 const BINARIES = IS_LONG ? [KISEKI, await releaseBinary("33b4492"), await releaseBinary("b296cb5")] : [KISEKI];
-const QUIET_SUCCESS = { status: 0, stderr: "" };
+/** kiseki clients warns of a node of 0.7.0, whichever way it is named. */
+const QUIET_SUCCESS = { status: 0, stderr: expect.stringMatching(/^(kiseki: warning: the node is older than 0\.8\.0.*\n)?$/) };
 
 const words = (text: string): string[] => text.split(" ");
 const saying = (status: number, text: string) => ({ status, stderr: expect.stringContaining(text) });

@@ -89,7 +89,10 @@ test("[DRILL-5] a stopped node's address finds the cluster that has listed it", 
 test("[DRILL-5] an address that a drill has taken over leads neither to production nor from it", async () => {
   const cacheDir = copyOfSaved();
   const drill = await TestNode.start({ dataDir: restored, args: ["--listen", a.addr] });
-  expect(await list(a.addr, cacheDir)).toMatchObject({ status: 0, stdout: "" });
+  await using mount = await mountOfA(cacheDir);
+  expect(await run("ls", [mount.path])).toMatchObject({ status: 0, stdout: "" });
+  await until(() => filesIn(cacheDir, "site-").every((file) => !readFileSync(file, "utf8").includes(b.addr)), "node b to be dropped");
+  await mount.unmount();
   await drill.stop();
   expect(await list(a.addr, cacheDir)).toMatchObject(UNREACHABLE);
 

@@ -17,3 +17,15 @@ test("an invalid address is rejected", () => {
   expect(() => new NodeAddresses([])).toThrow(RangeError);
   expect(() => new NodeAddresses(["a:b:c"])).toThrow(RangeError);
 });
+
+test("a redirect confirms an address only if it comes from a confirmed one", () => {
+  const addresses = new NodeAddresses(["saved:1", "given:1"], ["saved:1"]);
+  const confirmed = (): string[] => ["given:1", "saved:1", "owner:1"].filter((addr) => addresses.isConfirmed(addr));
+  expect(addresses.next()).toBe("saved:1");
+  addresses.follow("given:1");
+  addresses.follow("owner:1");
+  expect(confirmed()).toEqual(["given:1"]);
+  expect([addresses.next(), addresses.next(), addresses.next()]).toEqual(["owner:1", "saved:1", "given:1"]);
+  addresses.follow("owner:1");
+  expect(confirmed()).toEqual(["given:1", "owner:1"]);
+});
