@@ -29,7 +29,7 @@ const MOUNT_ROUTES = [
   ...["/stats", "/metrics", "/status", "/settings", "/activity", "/quota", "/profile?ms=1", "/file?ino=1"].map((path) => `GET ${path}`),
   ...["/stage", "/release", "/handover", "/succession", "/wipe"].map((path) => `POST ${path}`),
 ];
-const NODE_ROUTES = ["GET /status", "GET /address", "POST /backup/copied", "POST /backup"];
+const NODE_ROUTES = ["GET /status", "GET /address", "GET /site", "POST /backup/copied", "POST /backup"];
 
 const has = (flag: string): boolean => entries.has(`flag kiseki ${flag} VALUE`);
 const kiseki = (line: string): Promise<RunResult> => run(binary, line.split(" "));
