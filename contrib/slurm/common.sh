@@ -30,14 +30,18 @@ if ! [[ ${SLURM_JOB_ID:-} =~ ^[0-9]+$ ]]; then
   say "SLURM_JOB_ID is not set: this script is for Slurm to run"
   exit 1
 fi
-# The job's cache_dir. Next to it: .log (staging daemon and mount), .mnt (the Prolog's mountpoint), .run (that mount's runtime directory)
-# and .tenant (the tenant of the job's account).
+# The job's cache_dir. Next to it: .log (staging daemon and mount), .mnt and .results (the Prolog's mountpoints), .run (their runtime
+# directory) and .tenant (the tenant of the job's account).
 # shellcheck disable=SC2034 # used by the scripts that source this
 JOB_FOLDER=$KISEKI_SLURM_ROOT/job-$SLURM_JOB_ID
 # For each job: .env, .warning, .failed and .grant, which task-prolog.sh reads; .lock and .renewal. The path is fixed, so that the TaskProlog needs no settings.
 STATE=/run/kiseki-slurm
 JOB_GRANT=$STATE/job-$SLURM_JOB_ID.grant
 JOB_RENEWAL=$STATE/job-$SLURM_JOB_ID.renewal
+# The logs of ended jobs stay as long as those of kiseki run. Only their end is kept, because a job's user can append to its log.
+KEPT_LOGS=/var/log/kiseki/slurm
+KEPT_LOG_DAYS=7
+KEPT_LOG_BYTES=1048576
 
 # write_file OWNER MODE PATH: replaces a file with standard input. The install of uutils cannot do that from a pipe.
 write_file() { rm -f "$3" && (umask 077 && set -C && cat >"$3") && chmod "$2" "$3" && chown "$1" "$3"; }
@@ -107,15 +111,27 @@ is_in_use() {
   [[ $report != *'"live":0,'* ]]
 }
 
+# keep_log DIRECTORY: saves the log of a job's directory, and deletes old ones. Slurm does not tell an Epilog whether its job has failed.
+keep_log() (
+  [ -s "$1.log" ] || return 0
+  umask 077
+  mkdir -p "$KEPT_LOGS" || return
+  find "$KEPT_LOGS/" -maxdepth 1 -name 'job-*.log' -mtime "+$((KEPT_LOG_DAYS - 1))" -exec rm -f {} + 2>/dev/null
+  tail -c "$KEPT_LOG_BYTES" "$1.log" >>"$KEPT_LOGS/${1##*/}.log"
+)
+
 # clear_folder DIRECTORY: scrubs and deletes a job's directory. False: it is in use, or cannot be deleted.
 clear_folder() {
+  local mountpoint
   ! is_in_use "$1" || return 1
-  if is_mounted "$1.mnt"; then
+  for mountpoint in "$1.mnt" "$1.results"; do
+    is_mounted "$mountpoint" || continue
     # Without a live pool it is a dead mount, or one in bypass mode, which flushes as it ends.
-    umount --internal-only --no-canonicalize --lazy "$1.mnt" || return 1
-  fi
+    umount --internal-only --no-canonicalize --lazy "$mountpoint" || return 1
+  done
   # rm must not enter a mount. BusyBox lacks --one-file-system, and some releases of uutils ignore it.
-  ! has_mounts "$1" "$1.mnt" "$1.run" || return 1
+  ! has_mounts "$1" "$1.mnt" "$1.results" "$1.run" || return 1
+  keep_log "$1" || say "$1.log could not be saved in $KEPT_LOGS"
   # With whatever else the job has put there.
-  rm -rf -- "$1" "$1.mnt" "$1.run" "$1.log" "$1.env" "$1.tenant"
+  rm -rf -- "$1" "$1.mnt" "$1.results" "$1.run" "$1.log" "$1.env" "$1.tenant"
 }

@@ -55,11 +55,13 @@ unmount() {
 }
 
 is_flushed=yes
-if is_mounted "$JOB_FOLDER.mnt"; then unmount "$JOB_FOLDER.mnt" || is_flushed=no; fi
+for mountpoint in "$JOB_FOLDER.results" "$JOB_FOLDER.mnt"; do
+  if is_mounted "$mountpoint"; then unmount "$mountpoint" || is_flushed=no; fi
+done
 # Mounts that the job has detached, and its own that have escaped Slurm's process tracking. printf %b decodes JSON's escapes but for \".
 while IFS= read -r escaped; do
   printf -v mountpoint %b "${escaped//\\\"/\"}"
-  [[ $mountpoint != "$JOB_FOLDER.mnt" || $is_flushed = yes ]] || continue
+  [[ $mountpoint != "$JOB_FOLDER.mnt" && $mountpoint != "$JOB_FOLDER.results" || $is_flushed = yes ]] || continue
   say "job $SLURM_JOB_ID has left $escaped mounted"
   unmount "$mountpoint" || is_flushed=no
 done < <(kiseki_as "$user" "$JOB_FOLDER" stage --status --json | sed -nE 's/.*"mountpoint":"((\\.|[^"\\])*)".*/\1/p')
@@ -68,7 +70,7 @@ kiseki_as "$user" "$JOB_FOLDER" stage --release-all >&2
 [ $is_flushed = yes ] || exit 1
 revoke_grant
 # The kernel then detaches the copies in other mount namespaces.
-rmdir "$JOB_FOLDER.mnt" 2>/dev/null
+rmdir "$JOB_FOLDER.mnt" "$JOB_FOLDER.results" 2>/dev/null
 
 until clear_folder "$JOB_FOLDER"; do
   pause || { say "$JOB_FOLDER: the cache of job $SLURM_JOB_ID is in use or cannot be wiped" && exit 1; }

@@ -4,6 +4,7 @@
 #     sbatch --comment 'kiseki:/datasets/imagenet,/models/base' job.sh
 #     sbatch --comment 'kiseki:/datasets/imagenet kiseki-snapshot:v1' job.sh
 #     sbatch --comment kiseki-mount job.sh
+#     sbatch --comment 'kiseki:/datasets/imagenet kiseki-snapshot:v1 kiseki-mount kiseki-results' job.sh
 #
 # A failing Prolog drains the node. So nothing that a user controls makes it fail: the job is told by task-prolog.sh instead.
 set -uo pipefail
@@ -31,6 +32,8 @@ rm -f "$JOB_STATE".*
 
 datasets=${KISEKI_DATASETS:-}
 mounts=no
+results=no
+results_namespace=
 namespace=
 tenant=
 [ "${KISEKI_SLURM_MOUNT:-request}" != always ] || mounts=yes
@@ -42,6 +45,8 @@ for word in "${words[@]}"; do
     kiseki-snapshot:*) KISEKI_SNAPSHOT=${word#kiseki-snapshot:} ;;
     kiseki-namespace:*) namespace=${word#kiseki-namespace:} && export KISEKI_NAMESPACE=$namespace ;;
     kiseki-mount) mounts=yes ;;
+    kiseki-results) mounts=yes results=yes ;;
+    kiseki-results:*) mounts=yes results=yes results_namespace=${word#kiseki-results:} ;;
   esac
 done
 [ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}${KISEKI_SLURM_ACCOUNTS:-}" ] || exit 0
@@ -82,6 +87,7 @@ report() {
 discard() {
   pool=
   [ -d "$JOB_FOLDER" ] || return 0
+  ! is_mounted "$JOB_FOLDER.mnt" || as_user umount --disconnect "$JOB_FOLDER.mnt" >/dev/null
   as_user stage --release-all >/dev/null
   # A staging daemon needs a moment to exit. What is left after that is the Epilog's.
   for _ in $(seq 50); do
@@ -185,6 +191,12 @@ mount_for_job() {
   as_user mount "$JOB_FOLDER.mnt" --log-file "$JOB_LOG" ${pool:+"--cache-pool-id=$pool"} ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
 }
 
+mount_results() {
+  mkdir_for_user "$JOB_FOLDER.results" || return 1
+  as_user mount-results "$JOB_FOLDER.results" --log-file "$JOB_LOG" ${results_namespace:+"--results-namespace=$results_namespace"} \
+    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
+}
+
 is_outside_job=yes
 leave_job_cgroups || is_outside_job=no
 [ -z "${KISEKI_SNAPSHOT:-}$namespace" ] || export_to_job
@@ -204,7 +216,12 @@ fi
 cache=("KISEKI_CACHE_DIR=$JOB_FOLDER" ${KISEKI_CACHE_ENCRYPTION:+"KISEKI_CACHE_ENCRYPTION=$KISEKI_CACHE_ENCRYPTION"})
 if [ $mounts = yes ]; then
   mount_for_job || refuse $? "job $SLURM_JOB_ID cannot start without its mount"
-  export_to_job "${cache[@]}" "KISEKI_MOUNTPOINT=$JOB_FOLDER.mnt"
+  mountpoints=("KISEKI_MOUNTPOINT=$JOB_FOLDER.mnt")
+  if [ $results = yes ]; then
+    mount_results || refuse $? "job $SLURM_JOB_ID cannot start without its mount for results"
+    mountpoints+=("KISEKI_RESULTS=$JOB_FOLDER.results")
+  fi
+  export_to_job "${cache[@]}" "${mountpoints[@]}"
 elif [ -n "$pool" ]; then
   export_to_job "${cache[@]}" "KISEKI_CACHE_POOL_ID=$pool"
 fi

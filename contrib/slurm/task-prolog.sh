@@ -17,12 +17,12 @@ if [ -r "$JOB_STATE.warning" ] && [ "${SLURM_LOCALID:-0}" = 0 ]; then tell "$JOB
 
 # A job that another job has submitted inherits that job's variables, which name a directory that will be deleted.
 if [ -n "${KISEKI_SLURM_JOB:-}" ] && [ "$KISEKI_SLURM_JOB" != "${SLURM_JOB_ID:-}" ]; then
-  printf 'unset %s\n' KISEKI_SLURM_JOB KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT KISEKI_SNAPSHOT KISEKI_NAMESPACE
+  printf 'unset %s\n' KISEKI_SLURM_JOB KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT KISEKI_RESULTS KISEKI_SNAPSHOT KISEKI_NAMESPACE
   # The tenant of the other job's account is dropped too, but a tenant that the user has set stays.
   if [[ -n ${KISEKI_SLURM_TENANT:-} && $KISEKI_SLURM_TENANT = "${KISEKI_TENANT:-}" ]]; then printf 'unset %s\n' KISEKI_TENANT KISEKI_SLURM_TENANT; fi
 elif [[ ${KISEKI_CACHE_DIR:-} = */job-${SLURM_JOB_ID:-} ]] && ! grep -qs ^KISEKI_CACHE_DIR= "$JOB_STATE.env"; then
   # srun passes the first node's variables to all others, also to one where the Prolog has staged nothing.
-  printf 'unset %s\n' KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT
+  printf 'unset %s\n' KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT KISEKI_RESULTS
 fi
 
 if [ -r "$JOB_STATE.grant" ]; then
@@ -36,7 +36,7 @@ printf 'export KISEKI_SLURM_JOB=%s\n' "$SLURM_JOB_ID"
 while IFS='=' read -r name value; do
   [ "$name" != KISEKI_CACHE_DIR ] || cache=$value
   # The job would write into the bare directory, which the Epilog deletes.
-  if [ "$name" = KISEKI_MOUNTPOINT ] && ! findmnt --nocanonicalize --mountpoint "$value" >/dev/null; then
+  if [[ $name = KISEKI_MOUNTPOINT || $name = KISEKI_RESULTS ]] && ! findmnt --nocanonicalize --mountpoint "$value" >/dev/null; then
     printf 'print kiseki: %s is not mounted for job %s: it was unmounted, or is outside its mount namespace; see docs/use/SLURM.md\n' "$value" "$SLURM_JOB_ID"
     exit 1
   fi

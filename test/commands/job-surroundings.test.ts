@@ -104,6 +104,28 @@ test("[JOB-4] a job deletes old job logs, and its own unless that has a warning"
   expect((await session(script)).stdout).toBe("mount.log recent.job.log\nhome-user-data.job.log mount.log recent.job.log\n");
 });
 
+test("[JOB-4] the logs of a job stay after any failure, also when a later job with the same mountpoint succeeds", async () => {
+  const script = `logs=.local/state/kiseki
+    show() { echo $1: $(ls -A $logs); }
+    both() { kiseki run --mkdir $1 --results $1-results --data-addr $NODE --tenant acme "\${@:2}" 2> /dev/null || echo status $?; }
+    both good -- true; show success
+    both exits -- false; both exits -- true; show status; rm $logs/*
+    both cancelled -- bash -c 'trap "exit 0" TERM; kill $PPID; while :; do sleep 0.1; done'; show signal; rm $logs/*
+    both lost -- fusermount3 -u lost-results; show flush; rm $logs/*
+    both unmounted --results-namespace none -- true; show mount`;
+  const logs = (name: string): string => `home-user-${name}-results.job.log home-user-${name}.job.log`;
+  expect((await session(script)).stdout.trimEnd().split("\n")).toEqual([
+    "success:",
+    "status 1",
+    `status: ${logs("exits")}`,
+    `signal: ${logs("cancelled")}`,
+    "status 125",
+    `flush: ${logs("lost")}`,
+    "status 1",
+    `mount: ${logs("unmounted")}`,
+  ]);
+});
+
 test.each([
   ["-v", 1_048_576, "--cache-l1-max 1G"],
   ["-v", 4_194_304, "--cache-l1-max 4G"],

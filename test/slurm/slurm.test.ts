@@ -35,6 +35,13 @@ if mode == "hold":
     time.sleep(3600)
 sys.exit(int(os.environ.get("STATUS", 0)))
 `;
+/** A training job as the manual of release 0.8.0 has it. */
+const NESTED_JOB = `#!/bin/bash
+export ${CONNECTION}
+data=/tmp/data-$SLURM_JOB_ID results=/tmp/results-$SLURM_JOB_ID
+exec kiseki run --mkdir "$data" -- env -u KISEKI_SNAPSHOT -u KISEKI_CACHE_POOL_ID \\
+  kiseki run --mkdir "$results" -- ./train "$data" "$results"
+`;
 const READ = "read 3000000 small";
 
 let slurm: SlurmCluster;
@@ -95,7 +102,7 @@ test("the guide runs from top to bottom, and prints what it shows", async () => 
       if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
     }
   }
-  expect(await slurm.ok("cat /mnt/observer/result-{1,2,3,5} | uniq")).toBe("3000000");
+  expect(await slurm.ok("cat /mnt/observer/result-{,1,2,3,5} | uniq")).toBe("3000000");
 });
 
 test("the documented jobs store their last write and end with the command's status; concurrent Prologs leave each other alone", async () => {
@@ -189,13 +196,20 @@ test("a mistyped dataset never drains the node: the job is told, and starts or f
   expect(refused.output).not.toMatch(/^ran/m);
 });
 
-test("a cancelled training job on a snapshot stores its last checkpoint through its second mount", async () => {
+test("a cancelled training job on a snapshot stores its last checkpoint through its second mount, and its logs stay", async () => {
   await slurm.ok("kiseki snapshot create /mnt/observer training");
-  const job = await slurm.submit("MODE=wait sbatch --comment 'kiseki:/train kiseki-snapshot:training' training.sh");
-  await started(job);
-  await slurm.ok(`scancel ${job}`);
-  await slurm.ended(job);
-  expect(await checkpointOf(job)).toBe("saved;");
+  await slurm.ok("install -m 755 /dev/stdin ~jobuser/nested.sh", NESTED_JOB);
+  const submit = (words: string, script: string) =>
+    slurm.submit(`MODE=wait sbatch --comment 'kiseki:/train kiseki-snapshot:training ${words}' ${script}`);
+  const jobs = [await submit("", "training.sh"), await submit("", "nested.sh"), await submit("kiseki-results:default", "mounted.sh")];
+  for (const job of jobs) await started(job);
+  await slurm.ok(`scancel ${jobs.join(" ")}`);
+  for (const job of jobs) {
+    await slurm.ended(job);
+    expect(await checkpointOf(job)).toBe("saved;");
+  }
+  await slurm.ok(`cd ~jobuser/.local/state/kiseki; ls tmp-{data,results}-{${jobs[0]},${jobs[1]}}.job.log`);
+  expect(await slurm.ok(`cat /var/log/kiseki/slurm/job-${jobs[2]}.log`)).toContain(`job-${jobs[2]}.results`);
 });
 
 test("[STAGE-9] a job that names a snapshot stages and mounts it", async () => {
@@ -211,6 +225,18 @@ test("a job whose mount the Prolog cannot create fails, and is told why", async 
   const { state, output } = await slurm.result(await slurm.submit(SUBMIT_MOUNTED));
   expect(state).toBe("FAILED");
   expect(output).toMatch(/^kiseki: .*cache_mode.*\nkiseki: job \d+ cannot start without its mount\n/);
+});
+
+test("[JOB-4] the Prolog's log stays for a week, also if staging or the mount for results has failed", async () => {
+  const logs = "/var/log/kiseki/slurm";
+  await slurm.ok(`mkdir -p ${logs}; touch -d "8 days ago" ${logs}/job-8000.log; touch -d "6 days ago" ${logs}/job-8001.log`);
+  expect((await byHand("prolog.sh", 8002, "kiseki:/trian")).stderr).toContain("starts without staged data");
+  expect((await byHand("prolog.sh", 8003, "kiseki-results:none")).stderr).toMatch(/none.*\n.*cannot start without its mount for results/);
+  expect((await byHand("task-prolog.sh", 8003)).status).toBe(1);
+  for (const job of [8002, 8003]) expect((await byHand("epilog.sh", job)).status).toBe(0);
+  expect(await slurm.ok(`cd ${logs}; ls job-800?.log; grep -l level job-800?.log`)).toBe(
+    "job-8001.log\njob-8002.log\njob-8003.log\njob-8002.log\njob-8003.log",
+  );
 });
 
 test("a missing or invalid settings file fails no job that asks for nothing; a BOM and CRLF are ignored", async () => {

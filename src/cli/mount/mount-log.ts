@@ -4,6 +4,7 @@
  */
 import { lstatSync, readdirSync, rmSync } from "node:fs";
 import { readFile, rm, stat } from "node:fs/promises";
+import { hostname } from "node:os";
 import { dirname, join } from "node:path";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
@@ -23,8 +24,8 @@ const KEPT_LOGS = 100;
 const DELETE_TIMEOUT_MS = 2_000;
 /** A larger log is not read to find out whether it is uneventful. */
 const UNEVENTFUL_MAX_BYTES = MIB;
-/** How pino begins a line of the level "info". */
-const INFO_LINE = '{"level":30,';
+/** How pino begins a line of the level "info": with its time, its process and its host. */
+const INFO_LINE = /^\{"level":30,"time":"([^"]*)","pid":(\d+),"hostname":"([^"]*)"/;
 
 function stemOf(mountpoint: string): string {
   return passedDeviceOf(mountpoint) === null ? mountpoint.replace(/^\//, "").replaceAll("/", "-") || "root" : "dev-fd";
@@ -56,14 +57,30 @@ function deleteOldJobLogs(directory: string): void {
   }
 }
 
-/** Deletes the default log of a job that has ended, unless it has warnings, errors or debug lines. Never rejects. */
-export async function deleteUneventfulJobLog(mountpoint: string): Promise<void> {
+/** Identifies the lines of one job's mount. */
+interface LogWriter {
+  /** The mount process, or null if it is unknown. */
+  readonly pid: number | null;
+  /** The start of the job. A container's jobs can all have the same pid. */
+  readonly startedAt: Date;
+}
+
+function isInfoOf({ pid, startedAt }: LogWriter, line: string): boolean {
+  const [, time = "", linePid, host] = INFO_LINE.exec(line) ?? [];
+  return Number(linePid) === pid && host === hostname() && new Date(time) >= startedAt;
+}
+
+/**
+ * Deletes the default log of a job that has succeeded, unless it has warnings, errors or debug lines. A log with lines of another process
+ * stays too: an earlier job, or a task on another machine with the same home directory, may have failed. Never rejects.
+ */
+export async function deleteUneventfulJobLog(mountpoint: string, writer: LogWriter): Promise<void> {
   const name = stemOf(mountpoint) + JOB_SUFFIX;
   const paths = [usualLogFile(name), join(runtimeDirectory(), name)].filter((path) => path !== null);
   const deletions = paths.map(async (path) => {
     if ((await stat(path)).size > UNEVENTFUL_MAX_BYTES) return;
     const lines = (await readFile(path, "utf8")).split("\n");
-    if (lines.every((line) => line === "" || line.startsWith(INFO_LINE))) await rm(path);
+    if (lines.every((line) => line === "" || isInfoOf(writer, line))) await rm(path);
   });
   await withTimeout(Promise.allSettled(deletions), DELETE_TIMEOUT_MS);
 }

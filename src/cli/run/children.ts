@@ -25,6 +25,8 @@ export interface ProcessInfo {
   readonly group: number;
 }
 
+export const named = ({ pid, name }: ProcessInfo): string => `process ${pid} (${name})`;
+
 let defaulted = RUNTIME_IGNORES;
 
 /** Real-time signals cannot be forwarded, but one to the whole job must not end kiseki run. Its children get their former action. */

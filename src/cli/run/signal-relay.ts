@@ -64,6 +64,7 @@ export class SignalRelay {
   /** Whether SIGTERM was sent to kiseki run alone, so that the command's own children have not seen it. */
   isTermForwarded = false;
 
+  readonly #interruption = new AbortController();
   #witness = startWitness();
   /** Signals that a witness had pending and that #relay has not handled yet. */
   #witnessed = 0n;
@@ -76,9 +77,15 @@ export class SignalRelay {
       if ((ignored & bitOf(signal)) !== 0n) continue;
       process.on(signal, () => {
         this.received.add(signal);
+        this.#interruption.abort();
         if (!this.#relaying.has(signal)) this.#relaying.set(signal, this.#relay(signal));
       });
     }
+  }
+
+  /** It is aborted when the first signal arrives. */
+  get interrupted(): AbortSignal {
+    return this.#interruption.signal;
   }
 
   get witnessPid(): number | null {

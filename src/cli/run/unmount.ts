@@ -1,0 +1,81 @@
+/** Ends a mount of `kiseki run`, and finds out whether the command's data is stored. */
+
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import { type MountEntry, mountAt } from "#common/process/system/mountinfo.ts";
+import { type FoundMount, findMountProcess, RESTART_TIMEOUT_MS } from "../shared/mounts/find-mount.ts";
+import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
+import { ChangesLost, flushWithNode, lossOf, PROCESS_ENDED } from "../umount/flush.ts";
+import { disconnect, openFilesElsewhere, untilEnded } from "../umount/mount-exit.ts";
+import { detach, MountBusy, reportWhenSlow } from "../umount/run.ts";
+import { named, type ProcessInfo, writesBelow } from "./children.ts";
+import { say } from "./say.ts";
+
+export interface HeldMount {
+  readonly mountpoint: string;
+  /** See holdMount(). */
+  readonly hold: Disposable;
+}
+
+/**
+ * Returns the pid that the mount process had, or null if it is unknown.
+ * @throws CommandError: some of the command's data may not be on the storage node
+ */
+export async function flushAndUnmount(
+  { mountpoint, hold }: HeldMount,
+  survivors: readonly ProcessInfo[],
+  flushTimeoutMs: number,
+): Promise<number | null> {
+  const failure = (reason: string): CommandError => new CommandError(ExitStatus.failure, `${mountpoint}: ${reason}`);
+  const mount = mountAt(mountpoint);
+  if (mount?.type !== MOUNT_TYPE) throw failure("unmounted while the command ran, so its data cannot be confirmed as stored");
+  // Before the flush: a process that closes its file in between has written after it.
+  const writer = survivors.find(({ pid }) => writesBelow(pid, mountpoint));
+  findMountProcess(mountpoint, Math.max(flushTimeoutMs, RESTART_TIMEOUT_MS));
+  const lost = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushWithNode(mount, flushTimeoutMs)).catch((error) =>
+    error instanceof ChangesLost ? null : Promise.reject(error),
+  );
+  if (lost === PROCESS_ENDED) {
+    detach(mountpoint, { lazy: true });
+    throw failure("the mount process and its supervisor were killed; unflushed data is lost");
+  }
+  const loss = await lossOf(mount);
+  const found = findMountProcess(mountpoint);
+  const isUnmounted = tryDetach(mountpoint);
+  if (!isUnmounted) detach(mountpoint, { lazy: true });
+  const isBusy = !isUnmounted || (found !== null && !(await endProcess(found, mount, hold)));
+  if (lost !== null) throw failure(`${lost}; unflushed data is lost`);
+  if (loss !== null) throw failure(loss);
+  if (writer !== undefined) {
+    throw failure(`${named(writer)} still has a file open for writing; make the command wait for it, or raise --linger`);
+  }
+  if (isBusy) say(`${mountpoint}: flushed and detached; the mount ends when its last file is closed`);
+  else if (survivors[0] !== undefined) say(`${mountpoint}: unmounted while ${named(survivors[0])} still runs; --linger waits longer`);
+  return found?.entry.pid ?? null;
+}
+
+/**
+ * The mount process wipes its disk cache before it exits, and the scheduler kills it as soon as this process has exited. An idle copy in
+ * another mount namespace must not delay that. false: files are open in such a copy.
+ */
+async function endProcess(found: FoundMount, mount: MountEntry, hold: Disposable): Promise<boolean> {
+  const openFiles = await openFilesElsewhere(found.entry);
+  if (openFiles === null) return (await untilEnded(found.entry, mount.device)) === null;
+  if (openFiles > 0) return false;
+  hold[Symbol.dispose]();
+  // All data is stored, so a failure does not change the exit status.
+  await disconnect(found, mount).catch((error: unknown) => say(messageOf(error)));
+  return true;
+}
+
+/** Detaches the mount, or returns false if it is in use. @throws CommandError */
+function tryDetach(mountpoint: string): boolean {
+  try {
+    detach(mountpoint, {});
+    return true;
+  } catch (error) {
+    if (error instanceof MountBusy) return false;
+    throw error;
+  }
+}
