@@ -2,6 +2,7 @@
 # Boots a Slurm cluster, with munge and a kiseki storage node, and stays until standard input ends.   boot.sh start DIRECTORY
 # DIRECTORY has kiseki, slurm/ (contrib/slurm) and site.conf (lines for slurm.conf), and is /run/test inside. DIRECTORY/ready appears when jobs can run.
 # If site.conf defines compute2, that node gets a second slurmd, whose /tmp and directories of kiseki are its own.
+# If DIRECTORY/own-storage exists, no storage node is started.
 # The cluster has its own mounts, network, processes and freezer cgroup, on an overlay of this machine's root.
 set -euo pipefail
 DIRECTORY=$2
@@ -60,7 +61,7 @@ case $1 in
     # getaddrinfo with AI_ADDRCONFIG, as Slurm calls it, finds nothing while 127.0.0.1 is the only address.
     ip address add 127.0.0.2/8 dev lo
     hostname compute1
-    rm -rf /etc/hosts /etc/kiseki /etc/slurm /var/cache/kiseki /usr/share/kiseki /usr/local/bin/kiseki
+    rm -rf /etc/hosts /etc/kiseki /etc/slurm /var/cache/kiseki /var/log/kiseki /usr/share/kiseki /usr/local/bin/kiseki
     echo '127.0.0.1 localhost compute1 compute2 node1' >/etc/hosts
     mkdir -p /dev/shm /etc/kiseki /etc/slurm /usr/share/kiseki /run/munge /run/slurm/{controller,compute1,compute2} /mnt/observer
     install -m 755 /run/test/kiseki /usr/bin/kiseki
@@ -95,11 +96,13 @@ END
     if grep -q ^NodeName=compute2 /run/test/site.conf; then unshare --mount --uts "$0" compute2 "$DIRECTORY"; fi
     slurmd
 
-    kiseki serve --data-dir /run/storage --listen 127.0.0.1:9100 2>/run/test/storage.log &
-    echo $! >/run/storage.pid
-    until [ -e /run/storage/listen ]; do sleep 0.1; done
-    kiseki tenant create acme --ca /run/storage/pki --out /etc/kiseki/acme.json
-    install -D -o jobuser -m 600 /etc/kiseki/acme.json ~jobuser/.config/kiseki/acme.json
+    if ! [ -e /run/test/own-storage ]; then
+      kiseki serve --data-dir /run/storage --listen 127.0.0.1:9100 2>/run/test/storage.log &
+      echo $! >/run/storage.pid
+      until [ -e /run/storage/listen ]; do sleep 0.1; done
+      kiseki tenant create acme --ca /run/storage/pki --out /etc/kiseki/acme.json
+      install -D -o jobuser -m 600 /etc/kiseki/acme.json ~jobuser/.config/kiseki/acme.json
+    fi
     until [ "$(sinfo --noheader --format=%T)" = idle ]; do sleep 0.1; done
     touch /run/test/ready
     # As the first process, bash also reaps orphans meanwhile.

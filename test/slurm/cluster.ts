@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { cleanEnvironment, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
 import type { RunResult } from "../support/run.ts";
+import { createRelay } from "./relay.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** Each check starts several processes, so the pauses between them double up to a limit. */
@@ -40,11 +41,13 @@ export class SlurmCluster {
     this.#directory = directory;
   }
 
-  static async start(siteConf: string): Promise<SlurmCluster> {
+  /** Without `hasStorageNode`, the test starts its own storage. */
+  static async start(siteConf: string, { hasStorageNode = true } = {}): Promise<SlurmCluster> {
     const directory = tempDirectory("slurm-");
     copyFileSync(KISEKI, join(directory, "kiseki"));
     cpSync(join(REPO, "contrib/slurm"), join(directory, "slurm"), { recursive: true });
     writeFileSync(join(directory, "site.conf"), siteConf);
+    if (!hasStorageNode) writeFileSync(join(directory, "own-storage"), "");
     const log = join(directory, "boot.log");
     const boot = Bun.spawn([join(import.meta.dir, "boot.sh"), "start", directory], {
       env: cleanEnvironment(),
@@ -66,11 +69,38 @@ export class SlurmCluster {
     return cluster;
   }
 
+  get #pid(): string {
+    return readFileSync(join(this.#directory, "pid"), "utf8").trim();
+  }
+
+  /** Connects a port on the cluster's loopback to one on the test's. */
+  async forward(port: number, hostPort: number): Promise<void> {
+    const socket = join(this.#directory, `${port}.sock`);
+    const outer = createRelay({ host: "127.0.0.1", port: hostPort });
+    await new Promise<void>((resolve) => outer.listen(socket, resolve));
+    const relay = [process.execPath, join(import.meta.dir, "relay.ts"), String(port), socket];
+    const inner = Bun.spawn(["nsenter", "--target", this.#pid, "--net", ...relay], { stdout: "pipe" });
+    const endNow = (): void => {
+      inner.kill("SIGKILL");
+      outer.close();
+    };
+    onCleanUp({
+      endNow,
+      end: async () => {
+        endNow();
+        await inner.exited;
+      },
+    });
+    await inner.stdout.getReader().read();
+  }
+
   /** Runs a bash script on the node, as root. */
   root(script: string, stdin = ""): Promise<RunResult> {
-    const pid = readFileSync(join(this.#directory, "pid"), "utf8").trim();
     const shell = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "bash", "-ec", script];
-    return run("nsenter", ["--target", pid, "--mount", "--net", "--pid", "--uts", "--ipc", ...shell], { stdin, timeoutMs: TIMEOUT_MS });
+    return run("nsenter", ["--target", this.#pid, "--mount", "--net", "--pid", "--uts", "--ipc", ...shell], {
+      stdin,
+      timeoutMs: TIMEOUT_MS,
+    });
   }
 
   /** As root(), but the script must succeed. Returns standard output without the last newline. */
@@ -80,10 +110,10 @@ export class SlurmCluster {
     return stdout.trimEnd();
   }
 
-  /** Runs a script as the jobs' user, in its home, with a runtime directory that the compute node lacks, as after ssh to a login node. */
-  asUser(script: string): Promise<string> {
-    const become = "setpriv --reuid=jobuser --regid=jobuser --init-groups env HOME=$PWD XDG_RUNTIME_DIR=/run/user/login";
-    return this.ok(`cd ~jobuser; ${become} bash -ec "$(cat)"`, script);
+  /** Runs a script as a user, in its home, with a runtime directory that the compute node lacks, as after ssh to a login node. */
+  asUser(script: string, user = "jobuser"): Promise<string> {
+    const become = `setpriv --reuid=${user} --regid=${user} --init-groups env HOME=$PWD XDG_RUNTIME_DIR=/run/user/login`;
+    return this.ok(`cd ~${user}; ${become} bash -ec "$(cat)"`, script);
   }
 
   /** Runs one of the scripts by hand, as slurmd would for a job that Slurm does not know. */
@@ -92,8 +122,8 @@ export class SlurmCluster {
   }
 
   /** Runs an sbatch command line, and returns the job's id. */
-  async submit(command: string): Promise<string> {
-    return (await this.asUser(command)).replace("Submitted batch job ", "");
+  async submit(command: string, user?: string): Promise<string> {
+    return (await this.asUser(command, user)).replace("Submitted batch job ", "");
   }
 
   async state(job: string): Promise<string> {
@@ -111,10 +141,10 @@ export class SlurmCluster {
     return await this.state(job);
   }
 
-  async result(job: string): Promise<JobResult> {
+  async result(job: string, user = "jobuser"): Promise<JobResult> {
     const state = await this.ended(job);
     const exitCode = /\bExitCode=(\S+)/.exec(await this.ok(`scontrol show job ${job}`))?.[1] ?? "";
-    return { state, exitCode, output: withoutProgress(await this.ok(`cat ~jobuser/slurm-${job}.out`)).trimEnd() };
+    return { state, exitCode, output: withoutProgress(await this.ok(`cat ~${user}/slurm-${job}.out`)).trimEnd() };
   }
 
   async #until(what: string, condition: () => Promise<boolean>): Promise<void> {

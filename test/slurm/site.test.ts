@@ -1,0 +1,197 @@
+// @needs etcd, curl
+/**
+ * Follows training jobs through a site as the manual recommends it: a cluster on S3, Slurm with the shipped settings, a grant for each job,
+ * and two ordinary users on one machine. Nobody but root has the tenant's credentials.
+ */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { until } from "../support/deadline.ts";
+import { cleanUp } from "../support/harness.ts";
+import { sampleOf } from "../support/monitoring/metrics.ts";
+import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
+import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SlurmCluster } from "./cluster.ts";
+
+const documented = (start: string): string => DOCUMENTED.find((code) => code.startsWith(start)) ?? "";
+const script = (name: string): string => BLOCKS.find((block) => block.name === name)?.code ?? "";
+
+const NODES = [1, 2, 3];
+const S3_PORT = 9000;
+/** Samples of the size of ImageNet's. */
+const [SAMPLES, SAMPLE_BYTES] = [200, 110_000];
+const DATASET_BYTES = SAMPLES * SAMPLE_BYTES;
+/** train.py saves two checkpoints of 5 MB. */
+const SAVED_BYTES = 10_000_000;
+/** Encryption adds a little, and an overloaded machine repeats a few transfers. One more pass over the dataset would add twice this. */
+const EXTRA_BYTES_MAX = DATASET_BYTES / 2;
+/** The main thread serves the first reads after each pause of the application. */
+const READERS_SHARE_MIN = 0.75;
+/** Warnings that say only that something took long. */
+const OF_SLOW_MACHINE = /a call has been waiting for long|log lines were dropped|the node waits for etcd|silent until its leases expired/;
+
+const STAGED = "kiseki-namespace:datasets kiseki:/train kiseki-snapshot:january";
+const OWN_STAGING = `${CONNECTION} exec kiseki run --mkdir /tmp/own --namespace datasets --snapshot january --stage /train \
+  --results /tmp/own-results -- ./train /tmp/own /tmp/own-results`;
+const JOBS = [
+  { user: "alice", project: "climate", submit: `sbatch --comment '${STAGED}' training.sh` },
+  { user: "bob", project: "optics", submit: `sbatch --comment '${STAGED} kiseki-mount kiseki-results' mounted.sh` },
+  { user: "bob", project: "optics", submit: `sbatch --wrap '${OWN_STAGING}'` },
+];
+
+let slurm: SlurmCluster;
+let s3: TestS3;
+let datasetHash: string;
+
+const asAdministrator = (commands: string): Promise<string> => slurm.ok(`export ${CONNECTION}\n${commands}`);
+
+/** Starts etcd and the nodes. Two cores would give a node no chunk server. */
+async function startStorage(): Promise<void> {
+  await slurm.forward(S3_PORT, Number(new URL(s3.endpoint).port));
+  const keys = Object.entries(s3.environment).map(([name, value]) => `${name}=${value}`);
+  await slurm.ok(`export ${keys.join(" ")}; mkdir /run/site; cd /run/site
+    etcd --data-dir etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
+      --listen-peer-urls http://127.0.0.1:2380 &> etcd.out &
+    until curl --fail --silent http://127.0.0.1:2379/health; do sleep 0.1; done
+    kiseki cluster init --etcd http://127.0.0.1:2379 --chunks s3://${s3.bucket}/site --s3-endpoint http://127.0.0.1:${S3_PORT} \
+      --lease 60s --out cluster.json
+    for n in ${NODES.join(" ")}; do
+      kiseki serve --cluster cluster.json --node-id node$n --data-dir node$n --listen 127.0.0.$n:9100 --http 127.0.0.$n:9400 \
+        --chunk-servers 1 &> node$n.log &
+    done`);
+  await slurm.until(NODES.map((n) => `test -e /run/site/node${n}/listen`).join(" && "));
+}
+
+/** Installs the shipped settings, and changes only the site's names and the way to the issuer, for which this machine has no sshd. */
+async function configureSlurm(): Promise<void> {
+  const forced = /command="(.*?)"/.exec(documented("restrict"))?.[1] ?? "";
+  await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", `#!/bin/sh\nSSH_ORIGINAL_COMMAND="$*" exec ${forced}\n`);
+  await slurm.ok(`${DOCUMENTED.filter((code) => code.startsWith("install -D")).join("")}
+    sed -i 's/storage1:9100,storage2:9100/node1:9100/; s/^KISEKI_TENANT=physics/KISEKI_TENANT=acme/' ${CONF} /etc/kiseki/grants.conf
+    echo KISEKI_SLURM_GRANT_COMMAND=to-issuer >> ${CONF}`);
+  // Two cores would give a mount one worker and three readers.
+  await slurm.ok("cat > /etc/kiseki/config.toml", "transfer_workers = 2\nreader_threads = 4\n");
+}
+
+beforeAll(async () => {
+  [s3, slurm] = await Promise.all([TestS3.start(), SlurmCluster.start(documented("Prolog="), { hasStorageNode: false })]);
+  await startStorage();
+  await configureSlurm();
+  await asAdministrator(`ca='--ca /run/site/node1/pki'
+    kiseki tenant create acme $ca --out /etc/kiseki/acme.json
+    kiseki tenant issuer acme $ca --credentials /etc/kiseki/acme.json --out /etc/kiseki/issuer.json
+    kiseki namespace create datasets
+    mkdir /run/site/train; cd /run/site/train
+    head -c ${DATASET_BYTES} /dev/urandom | split --bytes ${SAMPLE_BYTES} --numeric-suffixes --suffix-length 3
+    kiseki sync . kiseki://datasets/train
+    kiseki snapshot create kiseki://datasets january
+    # Jobs that read the live tree would get another hash.
+    mkdir ../later; echo later > ../later/later; kiseki sync ../later kiseki://datasets/train`);
+  datasetHash = (await slurm.ok("cat /run/site/train/* | sha256sum")).split(" ")[0] ?? "";
+  const files = {
+    train: readFileSync(join(import.meta.dir, "train.py"), "utf8"),
+    "training.sh": script("training.sh"),
+    "mounted.sh": script("mounted.sh"),
+  };
+  for (const { user, project } of JOBS.slice(0, 2)) {
+    await asAdministrator(`groupadd proj-${project}; useradd --create-home --groups proj-${project} ${user}
+      kiseki namespace create ${project} --owner ${user}:proj-${project} --mode 2770`);
+    for (const [name, text] of Object.entries(files)) await slurm.ok(`install -m 755 /dev/stdin ~${user}/${name}`, text);
+  }
+}, S3_START_MS);
+afterAll(cleanUp);
+
+/** The chunk bytes that all nodes have sent and received, and the part of their chunk servers. */
+async function carriedBytes(): Promise<{ all: number; byServers: number }> {
+  const pages = await Promise.all(NODES.map((n) => slurm.ok(`curl --fail --silent http://127.0.0.${n}:9400/metrics`)));
+  const sum = (values: (number | null)[]): number => values.reduce((total: number, value) => total + (value ?? Number.NaN), 0);
+  const ofServers = pages.join("\n").match(/(?<=^kiseki_node_chunk_server_carried_bytes_total\S* )\S+/gm) ?? [];
+  return { all: sum(pages.map((page) => sampleOf(page, "kiseki_node_carried_bytes_total"))), byServers: sum(ofServers.map(Number)) };
+}
+
+/** Waits for `bytes` more than `before`, because chunk servers report their counts with a delay. Returns the new counts. */
+async function expectCarried(before: { all: number }, bytes: number): Promise<{ all: number; byServers: number }> {
+  await until(async () => (await carriedBytes()).all >= before.all + bytes, `the nodes to carry ${bytes} bytes`);
+  const after = await carriedBytes();
+  expect(after.all - before.all).toBeWithin(bytes, bytes + EXTRA_BYTES_MAX);
+  return after;
+}
+
+/** A job that runs train.py. */
+class Training {
+  readonly user: string;
+  readonly project: string;
+  readonly id: string;
+
+  constructor({ user, project }: (typeof JOBS)[number], id: string) {
+    this.user = user;
+    this.project = project;
+    this.id = id;
+  }
+
+  async reach(step: string): Promise<void> {
+    await slurm.until(`test -s ~${this.user}/${this.id}.${step} || test -z "$(squeue --noheader --jobs=${this.id})"`);
+    await slurm.ok(`test -s ~${this.user}/${this.id}.${step} || { cat ~${this.user}/slurm-${this.id}.out; false; }`);
+  }
+
+  async tell(word: string): Promise<void> {
+    await slurm.ok(`touch ~${this.user}/${this.id}.${word}`);
+  }
+
+  /** The bytes that the reader threads of the job's snapshot mount have sent to the kernel. */
+  async bytesByReaders(): Promise<number> {
+    const counts = await slurm.ok(`pid=$(pgrep --full "^[^ ]*kiseki mount-process $(< ~${this.user}/${this.id}.started)$")
+      for task in /proc/$pid/task/*; do if grep -qsx reader $task/comm; then sed -n 's/^wchar: //p' $task/io; fi; done`);
+    return counts.split("\n").reduce((sum, count) => sum + Number(count), 0);
+  }
+
+  /** Lets the job read one measured epoch, and returns the share of its bytes that reader threads have served. */
+  async shareOfReaders(): Promise<number> {
+    await this.tell("started.seen");
+    await until(async () => (await this.bytesByReaders()) > DATASET_BYTES / 2, `the reader threads of job ${this.id}`);
+    await this.tell("served");
+    await this.reach("warm");
+    const before = await this.bytesByReaders();
+    await this.tell("warm.seen");
+    await this.reach("read");
+    return ((await this.bytesByReaders()) - before) / DATASET_BYTES;
+  }
+}
+
+test("[GRANT-4, STAGE-9] the training jobs of two users stage a snapshot once each, read it with threads, and save their checkpoints", async () => {
+  const imported = await expectCarried({ all: 0 }, DATASET_BYTES);
+  s3.meter.reset();
+  const jobs: Training[] = [];
+  for (const job of JOBS) jobs.push(new Training(job, await slurm.submit(job.submit, job.user)));
+  for (const job of jobs) await job.reach("started");
+  const staged = await expectCarried(imported, jobs.length * DATASET_BYTES);
+  expect(staged.byServers - imported.byServers).toBeGreaterThan(jobs.length * DATASET_BYTES - EXTRA_BYTES_MAX);
+  const fromStore = s3.meter.bytes("get");
+  // The nodes' cache serves the later jobs, unless they ask for a chunk at the same moment.
+  expect(fromStore).toBeWithin(DATASET_BYTES, jobs.length * DATASET_BYTES + EXTRA_BYTES_MAX);
+
+  const shares = await Promise.all(jobs.map((job) => job.shareOfReaders()));
+  for (const share of shares) expect(share).toBeGreaterThan(READERS_SHARE_MIN);
+  for (const job of jobs) await job.tell("read.seen");
+  const results = await Promise.all(jobs.map(({ id, user }) => slurm.result(id, user)));
+  // Only the checkpoints have moved since the staging: no epoch has fetched anything.
+  await expectCarried(staged, jobs.length * SAVED_BYTES);
+  expect(s3.meter.bytes("get")).toBe(fromStore);
+  expect(s3.meter.bytes("put")).toBeWithin(jobs.length * SAVED_BYTES, jobs.length * SAVED_BYTES + EXTRA_BYTES_MAX);
+
+  for (const { project } of JOBS.slice(0, 2)) await asAdministrator(`kiseki sync kiseki://${project}/ /run/site/${project}`);
+  for (const [i, { id, project }] of jobs.entries()) {
+    const saved = await slurm.ok(`sha256sum /run/site/${project}/checkpoint-${id}-* | sed 's/ .*//; s/^/saved /'`);
+    const staging = JOBS[i]?.submit.includes("--stage") ? `kiseki: staged /train: ${SAMPLES} files, 21.0 MiB\n` : "";
+    const output = results[i]?.output.replace(/^kiseki: staging .*\n/gm, "");
+    expect({ ...results[i], output }).toEqual({ state: "COMPLETED", exitCode: "0:0", output: `${staging}epoch ${datasetHash}\n${saved}` });
+  }
+
+  const grants = await asAdministrator("kiseki tenant grants acme --ca /run/site/node1/pki --json");
+  expect(grants.split("\n").map((line) => JSON.parse(line).revoked)).toEqual(jobs.map(() => true));
+  expect(await slurm.ok("find /var/cache/kiseki /run/kiseki-slurm -mindepth 1; ! findmnt --types fuse.kiseki")).toBe("");
+  // kiseki run deletes a log only if it has no warning.
+  const logs = await slurm.ok("find /run/site/node*.log /var/log/kiseki /home/*/.local/state -type f -exec cat {} +");
+  expect(logs).toContain(`/var/cache/kiseki/job-${jobs[1]?.id}.results`);
+  const warnings = logs.split("\n").filter((line) => /^\{"level":[456]0,|warning/.test(line) && !OF_SLOW_MACHINE.test(line));
+  expect(warnings).toEqual([]);
+});
