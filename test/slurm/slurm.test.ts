@@ -97,7 +97,7 @@ test("the guide runs from top to bottom, and prints what it shows", async () => 
     else if (code === INSTALL) await configure();
     else if (language === "sh") await slurm.ok(code);
     for (const { command, output } of stepsOf(text)) {
-      const printed = await slurm.asUser(`cd guide; ${command}`);
+      const printed = await slurm.asUser(`cd guide; ${command} 2>&1`);
       expect(linesNotPrinted(output, printed), printed).toEqual([]);
       if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
     }
