@@ -62,7 +62,7 @@ export class SlurmCluster {
       },
     });
     const cluster = new SlurmCluster(directory);
-    await cluster.#until("the cluster's start", async () => {
+    await cluster.untilTrue("the cluster's start", async () => {
       if (boot.exitCode !== null) throw new Error(`boot.sh failed:\n${readFileSync(log, "utf8")}`);
       return existsSync(join(directory, "ready"));
     });
@@ -132,12 +132,12 @@ export class SlurmCluster {
 
   /** Waits until a script succeeds. */
   async until(script: string): Promise<void> {
-    await this.#until(script, async () => (await this.root(script)).status === 0);
+    await this.untilTrue(script, async () => (await this.root(script)).status === 0);
   }
 
   /** Waits until the job and its Epilog have ended, and returns its state. */
   async ended(job: string): Promise<string> {
-    await this.#until(`the end of job ${job}`, async () => FINAL_STATES.includes(await this.state(job)));
+    await this.untilTrue(`the end of job ${job}`, async () => FINAL_STATES.includes(await this.state(job)));
     return await this.state(job);
   }
 
@@ -147,7 +147,7 @@ export class SlurmCluster {
     return { state, exitCode, output: withoutProgress(await this.ok(`cat ~${user}/slurm-${job}.out`)).trimEnd() };
   }
 
-  async #until(what: string, condition: () => Promise<boolean>): Promise<void> {
+  async untilTrue(what: string, condition: () => Promise<boolean>): Promise<void> {
     const deadline = performance.now() + TIMEOUT_MS;
     for (let pauseMs = POLL_MIN_MS; !(await condition()); pauseMs = Math.min(2 * pauseMs, POLL_MAX_MS)) {
       if (performance.now() > deadline) {

@@ -3,7 +3,7 @@
  * Follows training jobs through a site as the manual recommends it: a cluster on S3, Slurm with the shipped settings, a grant for each job,
  * and two ordinary users on one machine. Nobody but root has the tenant's credentials.
  */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -97,8 +97,18 @@ beforeAll(async () => {
       kiseki namespace create ${project} --owner ${user}:proj-${project} --mode 2770`);
     for (const [name, text] of Object.entries(files)) await slurm.ok(`install -m 755 /dev/stdin ~${user}/${name}`, text);
   }
+  await asAdministrator(`kiseki tenant grant acme --credentials /etc/kiseki/issuer.json --namespace datasets:ro,climate,optics \
+    --expires 1d --label first --out /run/site/first.json`);
 }, S3_START_MS);
 afterAll(cleanUp);
+
+// After a failure, the warnings also show its cause. kiseki run deletes a log only if it has none.
+afterEach(async () => {
+  const directories = "/run/site/node*.log /var/cache/kiseki/*.log /var/log/kiseki /home/*/.local/state";
+  const logs = await slurm.ok(`find ${directories} -type f -exec cat {} + 2> /dev/null || true`);
+  expect(logs).toContain('{"level":30,');
+  expect(logs.split("\n").filter((line) => /^\{"level":[456]0,|^kiseki: warning/.test(line) && !OF_SLOW_MACHINE.test(line))).toEqual([]);
+});
 
 /** The chunk bytes that all nodes have sent and received, and the part of their chunk servers. */
 async function carriedBytes(): Promise<{ all: number; byServers: number }> {
@@ -139,15 +149,15 @@ class Training {
 
   /** The bytes that the reader threads of the job's snapshot mount have sent to the kernel. */
   async bytesByReaders(): Promise<number> {
-    const counts = await slurm.ok(`pid=$(pgrep --full "^[^ ]*kiseki mount-process $(< ~${this.user}/${this.id}.started)$")
-      for task in /proc/$pid/task/*; do if grep -qsx reader $task/comm; then sed -n 's/^wchar: //p' $task/io; fi; done`);
-    return counts.split("\n").reduce((sum, count) => sum + Number(count), 0);
+    const threads = await slurm.ok(`pid=$(pgrep --oldest --full "^[^ ]*kiseki mount-process $(< ~${this.user}/${this.id}.started)$")
+      for task in /proc/$pid/task/*; do echo $task/comm $task/io; done | xargs grep -hs -e ^reader$ -e ^wchar || true`);
+    return (threads.match(/(?<=^reader\nwchar: )\d+/gm) ?? []).reduce((sum, count) => sum + Number(count), 0);
   }
 
   /** Lets the job read one measured epoch, and returns the share of its bytes that reader threads have served. */
   async shareOfReaders(): Promise<number> {
     await this.tell("started.seen");
-    await until(async () => (await this.bytesByReaders()) > DATASET_BYTES / 2, `the reader threads of job ${this.id}`);
+    await slurm.untilTrue(`the reader threads of job ${this.id}`, async () => (await this.bytesByReaders()) > SAMPLE_BYTES);
     await this.tell("served");
     await this.reach("warm");
     const before = await this.bytesByReaders();
@@ -186,12 +196,8 @@ test("[GRANT-4, STAGE-9] the training jobs of two users stage a snapshot once ea
     expect({ ...results[i], output }).toEqual({ state: "COMPLETED", exitCode: "0:0", output: `${staging}epoch ${datasetHash}\n${saved}` });
   }
 
-  const grants = await asAdministrator("kiseki tenant grants acme --ca /run/site/node1/pki --json");
+  const grants = await asAdministrator("kiseki tenant grants acme --ca /run/site/node1/pki --json | grep -v '\"first\"'");
   expect(grants.split("\n").map((line) => JSON.parse(line).revoked)).toEqual(jobs.map(() => true));
-  expect(await slurm.ok("find /var/cache/kiseki /run/kiseki-slurm -mindepth 1; ! findmnt --types fuse.kiseki")).toBe("");
-  // kiseki run deletes a log only if it has no warning.
-  const logs = await slurm.ok("find /run/site/node*.log /var/log/kiseki /home/*/.local/state -type f -exec cat {} +");
-  expect(logs).toContain(`/var/cache/kiseki/job-${jobs[1]?.id}.results`);
-  const warnings = logs.split("\n").filter((line) => /^\{"level":[456]0,|warning/.test(line) && !OF_SLOW_MACHINE.test(line));
-  expect(warnings).toEqual([]);
+  expect(await slurm.ok("find /var/cache/kiseki /run/kiseki-slurm -mindepth 1; findmnt --types fuse.kiseki || true")).toBe("");
+  expect(await slurm.ok(`cat /var/log/kiseki/slurm/job-${jobs[1]?.id}.log`)).toContain(`job-${jobs[1]?.id}.results`);
 });

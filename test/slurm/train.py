@@ -40,7 +40,7 @@ pause("started")
 # The reader threads start in the background, so the test first waits until they serve.
 while not Path(f"{job}.served").exists():
     epoch()
-    time.sleep(0.1)
+    time.sleep(0.5)
 pause("warm")
 print("epoch", epoch())
 pause("read")
