@@ -40,7 +40,7 @@ export async function addEpoch(connection: ConnectionState, key: RequestOf<"keyP
   // The other clients were revoked a moment ago, and must commit nothing more under the former KEK.
   if (replacesKek(key)) for (const other of others()) other.meta?.close("the tenant's key is being replaced");
   if (epoch !== FIRST_NAMESPACE_EPOCH) return await services.keys.addKey(tenant.name, epoch, wrapped);
-  const old = others().find(({ meta }) => meta !== null && !meta.terms.features.includes(NAMESPACE_KEYS_FEATURE));
+  const old = others().find(({ meta, offered }) => meta !== null && !offered.includes(NAMESPACE_KEYS_FEATURE));
   if (old !== undefined) {
     const { host, address } = old.about;
     throw new NodeError(
