@@ -14,6 +14,7 @@ type MountCommandOptions = LongOptions & {
   joinCgroup: boolean;
   resume?: boolean;
   heldBy?: number;
+  heldMounts?: number;
 };
 
 export function registerMount(program: Command): void {
@@ -34,6 +35,7 @@ export function registerMount(program: Command): void {
       "for a holder: supervise a mount whose processes were killed, from its FUSE device and memory in descriptors 3 and 4",
     );
   command.addOption(new Option("--held-by <pid>").argParser(Number).hideHelp());
+  command.addOption(new Option("--held-mounts <count>").argParser(Number).hideHelp());
   for (const option of MOUNT_OPTIONS) command.addOption(toLongOption(option));
   command.action(async (mountpoint: string | undefined, options: MountCommandOptions) => {
     const asked = { given: givenLongOptions(options), words: options.o ?? [], staysInCgroup: !options.joinCgroup };
@@ -60,6 +62,7 @@ export function registerMount(program: Command): void {
       foreground: options.foreground === true,
       replace: options.replace === true,
       runPid: options.heldBy,
+      runMounts: options.heldMounts,
     };
     await startMount(start);
   });

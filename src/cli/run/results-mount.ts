@@ -31,6 +31,9 @@ const OF_DATA_MOUNT: readonly MountOptionName[] = [
   "holder",
 ];
 
+/** The data mount and this one. */
+const MOUNTS_OF_JOB = 2;
+
 export interface ResultsRequest {
   readonly mountpoint: string;
   readonly given: readonly GivenOption[];
@@ -54,7 +57,7 @@ export async function mountResults(request: ResultsRequest): Promise<void> {
     const chosen: GivenOption[] = text === undefined ? [] : [{ name: "namespace", text, source: "--results-namespace" }];
     return resolveMountConfig(mountpoint, [chosen, ...layers], kernelFlags);
   };
-  const heldBy = runPid === undefined ? undefined : { pid: runPid, startTicks: startTicksOf(runPid) ?? "" };
+  const heldBy = runPid === undefined ? undefined : { pid: runPid, startTicks: startTicksOf(runPid) ?? "", mounts: MOUNTS_OF_JOB };
   const start = { heldBy, replaces: null, staysInCgroup: false };
 
   const [asked, credentials] = await new MountAttempts({ ...configOf(namespace), ...start }).unlock();

@@ -20,6 +20,8 @@ const COMMON_OPTIONS: Readonly<Record<string, string>> = {
   "kiseki mount": `${MOUNTING}
   --foreground           stay in the foreground; Ctrl-C unmounts`,
   "kiseki run": `${MOUNTING}
+  --stage PATH           stage this dataset before the command runs
+  --results DIR          also mount the live tree here, writable
   --mkdir                create the mountpoint, and delete it afterwards`,
 };
 

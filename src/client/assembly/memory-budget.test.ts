@@ -26,6 +26,12 @@ test("[JOB-6] explicit reader threads count against the limit", () => {
   expect(memoryBudget({ ...DEFAULTS, readerThreads: 16 }, 256 * MIB).warning).toMatch(/need 346M, .* lower reader_threads=16$/);
 });
 
+test("[JOB-6] the two mounts of a job share its limit", () => {
+  const ofTwo = { ...DEFAULTS, heldBy: { pid: 1, startTicks: "", mounts: 2 } };
+  expect(memoryBudget(ofTwo, 1_024 * MIB, 8)).toMatchObject({ cacheL1MaxBytes: 109 * MIB, transferWorkers: 3, warning: null });
+  expect(memoryBudget(ofTwo, 256 * MIB, 8).warning).toMatch(/need 332M, .* limit of 256M, .*; raise the limit$/);
+});
+
 test("a limit that even the smallest sizes exceed gets a warning", () => {
   expect(memoryBudget(DEFAULTS, 64 * MIB).warning).toMatch(/need 166M, .* limit of 64M, .*; raise the limit$/);
 });

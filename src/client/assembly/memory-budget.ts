@@ -22,7 +22,8 @@ const WORKER_BYTES = 19 * MIB;
 /** The memory of each busy reader thread. The default number of them already follows the scale. */
 const READER_BYTES = 10 * MIB;
 
-type Sizes = Pick<ClientConfig, "cacheL1MaxBytes" | "hasDefaultL1" | "transferWorkers"> & Partial<Pick<MountConfig, "readerThreads">>;
+type Sizes = Pick<ClientConfig, "cacheL1MaxBytes" | "hasDefaultL1" | "transferWorkers"> &
+  Partial<Pick<MountConfig, "readerThreads" | "heldBy">>;
 
 export interface MemoryBudget {
   /** The factor for each default that takes memory, from 1/16 to 1. */
@@ -33,14 +34,15 @@ export interface MemoryBudget {
   readonly warning: string | null;
 }
 
-/** Explicit sizes stay as they are. `limitBytes` is Infinity without a limit. */
+/** Explicit sizes stay as they are. `limitBytes` is Infinity without a limit. The mounts of one `kiseki run` get equal shares of it. */
 export function memoryBudget(asked: Sizes, limitBytes: number, workersForCores = defaultWorkerCount()): MemoryBudget {
-  const memoryScale = Math.min(1, Math.max(SCALE_MIN, (limitBytes - ZERO_SCALE_BYTES) / (FULL_SCALE_BYTES - ZERO_SCALE_BYTES)));
+  const mounts = asked.heldBy?.mounts ?? 1;
+  const memoryScale = Math.min(1, Math.max(SCALE_MIN, (limitBytes / mounts - ZERO_SCALE_BYTES) / (FULL_SCALE_BYTES - ZERO_SCALE_BYTES)));
   const scaled = (count: number): number => Math.max(1, Math.floor(count * memoryScale));
   const cacheL1MaxBytes = asked.hasDefaultL1 === true ? scaled(asked.cacheL1MaxBytes / MIB) * MIB : asked.cacheL1MaxBytes;
   const transferWorkers = asked.transferWorkers ?? scaled(workersForCores);
   const readerThreads = asked.readerThreads ?? 0;
-  const neededBytes = CLIENT_BYTES + cacheL1MaxBytes + (transferWorkers - 1) * WORKER_BYTES + readerThreads * READER_BYTES;
+  const neededBytes = mounts * (CLIENT_BYTES + cacheL1MaxBytes + (transferWorkers - 1) * WORKER_BYTES) + readerThreads * READER_BYTES;
   const explicit = [
     ...(asked.hasDefaultL1 === true ? [] : [`cache_l1_max=${formatSize(cacheL1MaxBytes)}`]),
     ...((asked.transferWorkers ?? 1) === 1 ? [] : [`transfer_workers=${transferWorkers}`]),

@@ -152,7 +152,7 @@ export const mountSettingsSchema = z.object({
   given: z.array(z.object({ name: z.string(), text: z.string(), source: z.string() })),
   kernelFlags: z.array(z.string()),
   /** See MountConfig.heldBy. */
-  heldBy: z.object({ pid: z.int(), startTicks: z.string() }).optional(),
+  heldBy: z.object({ pid: z.int(), startTicks: z.string(), mounts: z.int().positive().optional() }).optional(),
 });
 export type MountSettings = z.infer<typeof mountSettingsSchema>;
 
