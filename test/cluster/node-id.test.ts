@@ -1,6 +1,7 @@
 /** One process for each node id. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
+import { hostname } from "node:os";
 import { join } from "node:path";
 import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
@@ -54,6 +55,22 @@ test("[CLUSTER-8] a node that was killed rejoins while its old lease still lives
   await cluster.node("a").restart("SIGKILL");
   expect(before).toHaveLength(1);
   expect(await ownerKey()).toEqual(before);
+});
+
+test("[CLUSTER-23] a data directory refuses another id, also the default one, and changes nothing", async () => {
+  const node = cluster.node("a");
+  await node.stop();
+  const before = await keysOfNode(cluster);
+  const serve = ["serve", "--cluster", cluster.file, "--listen", "127.0.0.1:0", "--data-dir", node.dataDir];
+  for (const [args, id] of [
+    [["--node-id", "b"], "b"],
+    [[], hostname()],
+  ] as const) {
+    const stderr = `kiseki: ${node.dataDir}: belongs to node a, not ${id}; give --node-id a, or an empty data directory for a new node\n`;
+    expect(await run(KISEKI, [...serve, ...args])).toMatchObject({ status: 1, stderr });
+  }
+  expect(await keysOfNode(cluster)).toEqual(before);
+  await node.restart();
 });
 
 test("[CLUSTER-8] a replacement waits for a silent node's lease, and that node exits when it returns", async () => {

@@ -1,5 +1,6 @@
 /** Finds the chunks of a data directory: in the directory, or in the object store that it belongs to. */
 
+import { rmSync } from "node:fs";
 import { type ChunksPlace, formatChunksPlace } from "#common/config/chunks-place.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -9,6 +10,7 @@ import type { ChunkStores } from "./chunk-store.ts";
 import type { CacheIndex } from "./disk-cache/cache-index.ts";
 import type { NodeCache } from "./disk-cache/chunk-cache.ts";
 import { LocalChunkStores } from "./local/local-stores.ts";
+import { requireFreeForStore } from "./nesting/rules.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
 import { objectRecords } from "./objects/object-records.ts";
 import { markOwner, ownerOf } from "./objects/owner-mark.ts";
@@ -16,6 +18,7 @@ import { openPlace } from "./open-place.ts";
 import { readPlace, type StoredAccess, type StoredPlace, writePlace } from "./place-file.ts";
 import { TenantPlaces } from "./placement/tenant-places.ts";
 import { SharedDirectory } from "./shared-directory.ts";
+import { type CandidateStore, directoryRecords } from "./store-records.ts";
 
 /** The options of this start. Omitted ones keep their previous values. */
 export interface ChunkStoreOptions extends StoredAccess {
@@ -31,15 +34,25 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly logger?: Logger;
 }
 
-/** Only an object store has a cache. */
+/** A cluster's store, which accepts no chunk unless it names the cluster. */
+export interface UnprovenStore extends CandidateStore {
+  /** Makes the store name the cluster, and records it in the data directory. Call it once the store is known to be the cluster's. */
+  adopt(): Promise<void>;
+}
+
 export interface NodeStores extends ChunkStores {
+  /** Only the node of a cluster has this. */
+  readonly unproven?: UnprovenStore | undefined;
+  /** Only an object store has a cache. */
   readonly cacheIndex?: CacheIndex | undefined;
 }
 
 type OpenCache = () => Promise<NodeCache | null>;
+/** The treatment of an object store without kiseki.json. "defer" leaves the decision to the caller of UnprovenStore.adopt. */
+type IfUnmarked = "mark" | "refuse" | "defer";
 
 /**
- * Opens the stores of a starting node. The first start fixes the location of its chunks.
+ * Opens the stores of a starting node. The first start fixes the location of its chunks; in a cluster, `unproven.adopt` does.
  * @throws Error, one line, if the directory's chunks are elsewhere, or the store is foreign or unusable
  */
 export async function openChunkStores(
@@ -62,7 +75,11 @@ export async function openChunkStores(
       `${directory.path}: its chunks are in ${stored.chunks}, not in ${name}; start it without --chunks, or use a new directory; kiseki move-chunks changes the store`,
     );
   }
-  if (name === undefined) return new LocalChunkStores(directory, openFilesMax, disk, "node", SharedDirectory.of(directory));
+  if (name === undefined) {
+    const shared = SharedDirectory.of(directory);
+    const stores = new LocalChunkStores(directory, openFilesMax, disk, "node", shared);
+    return shared === null ? stores : Object.assign(stores, { unproven: unprovenDirectory(directory, shared) });
+  }
   const given = Object.fromEntries(Object.entries(access).filter(([, value]) => value !== undefined));
   // The opt-out lasts until the next start: leaving the option out takes it back.
   const now: StoredPlace = { ...stored, ...given, insecure: access.insecure, chunks: name, cluster };
@@ -75,27 +92,40 @@ export async function openChunkStores(
     const directories = await chooseCacheDirectories(directory, settings);
     return directories.length === 0 ? null : await NodeCache.open(directories, cacheMaxBytes, openFilesMax, logger);
   };
-  const stores = await openObjectStores(directory, now, isNew, cache);
+  if (node !== undefined) return await openObjectStores(directory, now, "defer", cache);
+  const stores = await openObjectStores(directory, now, isNew ? "mark" : "refuse", cache);
   await writePlace(directory.chunksPlace, now);
   return stores;
+}
+
+function unprovenDirectory(directory: DataDirectory, shared: SharedDirectory): UnprovenStore {
+  return {
+    records: directoryRecords(shared.path),
+    namesCluster: shared.isMarked,
+    async adopt() {
+      shared.mark();
+      // This file names an object store from before a move or an import.
+      rmSync(directory.chunksPlace, { force: true });
+    },
+  };
 }
 
 /** Opens the stores of a stopped node. @throws Error, one line */
 export async function openStoredChunks(directory: DataDirectory): Promise<ChunkStores> {
   const stored = readPlace(directory.chunksPlace);
-  return stored === null ? new LocalChunkStores(directory) : await openObjectStores(directory, stored, false, null);
+  return stored === null ? new LocalChunkStores(directory) : await openObjectStores(directory, stored, "refuse", null);
 }
 
 async function openObjectStores(
   directory: DataDirectory,
   stored: StoredPlace,
-  isNew: boolean,
+  ifUnmarked: IfUnmarked,
   openCache: OpenCache | null,
 ): Promise<NodeStores> {
   try {
     const place = await openPlace(stored.chunks, stored);
     try {
-      return await ownStores(directory, place, stored, isNew, openCache);
+      return await ownStores(directory, place, stored, ifUnmarked, openCache);
     } catch (error) {
       await place.close();
       throw error;
@@ -108,17 +138,32 @@ async function openObjectStores(
 async function ownStores(
   directory: DataDirectory,
   place: ObjectPlace,
-  { chunks, cluster }: StoredPlace,
-  isNew: boolean,
+  stored: StoredPlace,
+  ifUnmarked: IfUnmarked,
   openCache: OpenCache | null,
 ): Promise<NodeStores> {
+  const { chunks, cluster } = stored;
   const { ObjectChunkStores } = await import("./placement/object-chunk-stores.ts");
   const cache = (await openCache?.()) ?? null;
   const places = new TenantPlaces(place, directory.stores, cluster);
   const stores = new ObjectChunkStores(place, cache, places);
-  const owner = (await ownerOf(place)) ?? (isNew ? await markOwner(place, cluster) : null);
+  stores.records = objectRecords(place, chunks, () => places.mainPresence.requireRecent());
+  const owner = (await ownerOf(place)) ?? (ifUnmarked === "mark" ? await markOwner(place, cluster) : null);
+  if (owner !== null || ifUnmarked !== "defer") requireOwnedBy(stored, owner);
+  else if (place.nesting !== undefined) await requireFreeForStore(place.nesting);
+  const unproven: UnprovenStore = {
+    records: objectRecords(place, chunks),
+    namesCluster: owner !== null,
+    async adopt() {
+      requireOwnedBy(stored, owner ?? (await markOwner(place, cluster)));
+      await writePlace(directory.chunksPlace, stored);
+    },
+  };
+  return Object.assign(stores, { cacheIndex: cache?.index, unproven: ifUnmarked === "defer" ? unproven : undefined });
+}
+
+/** `owner` is the cluster in the store's kiseki.json. @throws Error, one line */
+function requireOwnedBy({ chunks, cluster }: StoredPlace, owner: string | null): void {
   if (owner === null) throw new Error(`${chunks}: the chunks are not there (no kiseki.json); check that this is the same store as before`);
   if (owner !== cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); use another prefix or namespace`);
-  stores.records = objectRecords(place, chunks, () => places.mainPresence.requireRecent());
-  return Object.assign(stores, { cacheIndex: cache?.index });
 }

@@ -24,7 +24,7 @@
  *     DIR/control.sock                           the socket for local commands; see maintenance/control-socket.ts
  *     DIR/snapshot/                              the snapshot of a running backup; see backup/
  *     DIR/backup-work/                           a copy of that snapshot, during a backup to an object store
- *     DIR/member                                 marks a cluster node; see requireAlone
+ *     DIR/member                                 marks a cluster node, and has its id; see cluster/membership/member-file.ts
  *     DIR/probe                                  synced by a cluster node to test its disk; see cluster/fitness/disk-checks.ts
  *     DIR/importing                              becomes `member` when kiseki cluster import finishes
  *     DIR/restoring  DIR/restored                a restore is unfinished; it finished, and the node has not started since

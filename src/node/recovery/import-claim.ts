@@ -6,12 +6,13 @@ import { createFor, otherOwnerOf } from "#common/process/hand-over.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
 import { SharedDirectory } from "#node/chunks/shared-directory.ts";
 import { readClaim, StoreClaim } from "#node/chunks/store-claim.ts";
-import type { StoreRecords } from "#node/chunks/store-records.ts";
+import type { CandidateStore, StoreRecords } from "#node/chunks/store-records.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 import { EtcdTimeline, type TimelineEtcd } from "#node/cluster/witness/etcd-timeline.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { openRecords } from "./cluster-store.ts";
+import { StoreElection } from "./store-election.ts";
 
 /** No node's name begins with an underscore. */
 const WRITER = "_import";
@@ -27,22 +28,36 @@ export async function usesStore(directory: DataDirectory, records: StoreRecords)
   return (await readClaim(records)) !== null || (await records.wasUsedUnclaimed());
 }
 
+interface ClaimingImport {
+  readonly file: ClusterFile;
+  readonly isRestored: boolean;
+  readonly isThere: boolean;
+}
+
 /**
  * Runs before any chunk is copied. `isRestored`: the operator says that the store was the original's, so the cluster becomes its guest.
  * @returns a function to call once the chunks are in the store @throws Error, one line; GrpcError, NodeError
  */
 export async function admitImport(
-  { file, isRestored, isThere }: { readonly isThere: boolean; readonly file: ClusterFile; readonly isRestored: boolean },
+  { file, isRestored, isThere }: ClaimingImport,
   directory: DataDirectory,
   etcd: TimelineEtcd,
-  records: StoreRecords,
+  candidate: CandidateStore,
 ): Promise<() => Promise<void>> {
+  const { records } = candidate;
   const timeline = new EtcdTimeline(etcd, file, WRITER, null);
   await timeline.requireLatestMove();
+  const election = new StoreElection(timeline, candidate, "kiseki cluster import");
+  await election.check();
   const claim = new StoreClaim(records, timeline);
   const own = readPlace(directory.chunksPlace);
   // Until the import is certain to finish, the single node must be able to start again.
-  if (isThere && (await holds(directory, records))) return () => claim.joinTerm().then(() => claim.take());
+  if (isThere && (await holds(directory, records)))
+    return async () => {
+      await election.settle();
+      await claim.joinTerm();
+      await claim.take();
+    };
   // Placed tenants stay in their stores, whichever main store the cluster has.
   if (own !== null && !isThere && existsSync(directory.stores)) {
     await using store = await openRecords(own.chunks, own);
@@ -65,7 +80,11 @@ export async function admitImport(
       `${admission.reason}; nothing was imported: give the new cluster another --chunks, or --restored if it replaces the original`,
     );
   const take = async (): Promise<void> => {
-    if (admission.kind === "holder") await claim.advance().then(() => claim.publish());
+    // A guest leaves the mark to its first node, so that a recovery on a wrong store does not bind the cluster to that store.
+    if (admission.kind !== "holder") return void (await election.check());
+    await election.settle();
+    await claim.advance();
+    await claim.publish();
   };
   // A directory has no other mark of its cluster. An object store of another certificate authority is refused by the copy, and must not be claimed.
   if (isDirectory) await take();

@@ -18,7 +18,7 @@ import type { TenantPlaces } from "./tenant-places.ts";
 const REMOVED_TOGETHER = 8_000;
 
 export class ObjectChunkStores implements ChunkStores {
-  /** Set once the place is known to be the cluster's. */
+  /** Set by a node or a command. A write fails unless the place is the cluster's. */
   records: StoreRecords | undefined;
   readonly #place: ObjectPlace;
   readonly #cache: ChunkCache | null;

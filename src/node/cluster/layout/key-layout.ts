@@ -113,6 +113,8 @@ export const Key = {
   term: keyKind("~history/term"),
   /** `COUNT RESERVATION`, set by the switch of `kiseki move-chunks`. A cluster file with fewer `moves` is refused. */
   moves: keyKind("~history/moves"),
+  /** `RECORD CREATOR`: the cluster's mark in the store that it uses after this many moves, and the node or command that created it. */
+  storeMark: keyKind("~history/mark", "MOVES"),
   /** Set by a recovery: the `instance` of the only valid cluster file. */
   instance: keyKind("~history/instance"),
   /** The certificate of the CA. A cluster file with another one is refused. */

@@ -19,6 +19,13 @@ export type Seen = z.infer<typeof seenSchema>;
 
 export type TimelineEtcd = Pick<EtcdClient, "list" | "txn" | "clusterId">;
 
+/** The record by which nodes recognize the cluster's chunk store. See recovery/store-election.ts. */
+export interface StoreMark {
+  readonly record: string;
+  /** The node or command that created the record, for messages. */
+  readonly creator: string;
+}
+
 /** etcd is empty, restored, or another cluster's. */
 export class EtcdWentBack extends Error {
   override readonly name = "RecoveryError";
@@ -115,6 +122,20 @@ export class EtcdTimeline implements Timeline {
   /** @throws ChunksMoved if the cluster file names a former store */
   async requireLatestMove(): Promise<void> {
     if ((await this.lastMove()).moves > this.#moves) throw new ChunksMoved();
+  }
+
+  /** The mark of the store that the cluster file names, or null if it has none yet. */
+  async storeMark(): Promise<StoreMark | null> {
+    const { found } = await this.#read(Key.storeMark(String(this.#moves)));
+    if (found === undefined) return null;
+    const [record = "", ...creator] = Buffer.from(found.value).toString().split(" ");
+    return { record, creator: creator.join(" ") };
+  }
+
+  /** Records the store's mark. Returns false if another process was first. */
+  async proposeStoreMark({ record, creator }: StoreMark): Promise<boolean> {
+    const key = this.#prefix + Key.storeMark(String(this.#moves));
+    return (await this.#etcd.txn([{ key, modRevision: 0 }], [{ put: key, value: `${record} ${creator}` }])).succeeded;
   }
 
   /** Checks that etcd has everything seen so far, and then moves on to its latest position. */

@@ -24,6 +24,7 @@ import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { holdCluster } from "../backup/cluster-snapshot.ts";
 import { handOverShared } from "../cluster-store.ts";
 import { requireStopped } from "../rebuild-etcd.ts";
+import { StoreElection } from "../store-election.ts";
 import { type CopyJournal, moveDirectory } from "./copy-journal.ts";
 import type { RawStore, StoreAddress } from "./raw-store.ts";
 import type { References, Site } from "./site.ts";
@@ -146,13 +147,16 @@ export class ClusterSite implements Site {
   }
 
   async commit(target: RawStore, reservation: string): Promise<void> {
-    const { out, directory } = this.#move;
+    const { file, out, directory } = this.#move;
     if (out === null || target.records === null) throw new Error("a cluster's switch needs a new cluster file and a shared store");
     if (this.committed === null) await this.#record(reservation);
     const claim = new StoreClaim(target.records, this.timeline);
     if ((await reservationOf(target)) === reservation) await claim.establish();
     // The rest of an interrupted switch must name the same store.
     if ((await claim.standing()).kind !== "holder") await this.timeline.requireLatestMove();
+    // Without a mark, the first node could choose the old store, whose claim stays open if that store is full or read-only.
+    const moved = new EtcdTimeline(this.#etcd, { ...file, moves: this.#moves }, WRITER, null);
+    await new StoreElection(moved, { records: target.records, namesCluster: true }, "kiseki move-chunks").settle();
     if (target.place === null) handOverShared(target.name, await this.tenants(), otherOwnerOf(directory.path), "metadata");
     replaceFileSync(out.path, this.#newFile, { temporary: `${out.path}.${reservation}` });
     if (out.owner !== null) lchownSync(out.path, out.owner.uid, out.owner.gid);
