@@ -8,13 +8,13 @@ import { parseSeconds } from "#common/config/syntax/units.ts";
 import { newCluster, readCluster } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
-import { type ClusterFile, clusterFileSchema, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
-import { isAccessDenied } from "#node/cluster/etcd/grpc.ts";
-import { Key } from "#node/cluster/layout/key-layout.ts";
+import { type ClusterFile, clusterFileSchema } from "#node/cluster/cluster-file.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
 import { UsageError } from "../shared/usage-error.ts";
+import { checkEtcd } from "./check-etcd.ts";
+import { checkStore } from "./check-store.ts";
 import type { ClusterInitOptions } from "./options.ts";
 
 /** The error message for each invalid field of the cluster file. */
@@ -46,26 +46,6 @@ function loginOf({ etcd, etcdUser: user, etcdPasswordFile: path }: ClusterInitOp
   if (password === "")
     throw new CommandError(ExitStatus.failure, `--etcd-password-file ${path}: the first line is empty; put the password there`);
   return { user, password };
-}
-
-/** @throws CommandError when no member responds, or etcd denies access to the cluster's keys */
-async function requireEtcd(file: ClusterFile): Promise<void> {
-  const client = etcdOf(file);
-  try {
-    const statuses = await client.statuses();
-    const silent = statuses.filter(({ status }) => status === null).map(({ endpoint }) => endpoint);
-    if (silent.length === statuses.length)
-      throw new CommandError(
-        ExitStatus.unreachable,
-        `etcd does not respond at ${silent.join(", ")}; check that it is running and that the certificates match`,
-      );
-    // Other failures, such as an election, may pass before a node starts.
-    await client.get(prefixOf(file) + Key.format()).catch((error: unknown) => {
-      if (isAccessDenied(error)) throw new CommandError(ExitStatus.failure, reasonOf(error), { cause: error });
-    });
-  } finally {
-    client.close();
-  }
 }
 
 /** @throws CommandError */
@@ -104,15 +84,17 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   const access = accessOf({ ...options, chunks: chunks.startsWith("/") ? undefined : chunks });
   if (options.insecureEtcd !== true && etcd.endpoints.some(isRemoteHttp))
     throw new CommandError(ExitStatus.usage, "--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
-  await requireEtcd(parsed.data);
+  const file = { ...parsed.data, access };
+  const warnings = [...(await checkEtcd(file)), ...(await checkStore(file))];
   try {
-    await writeOut(options.out, `${JSON.stringify({ ...parsed.data, access }, null, 2)}\n`);
+    await writeOut(options.out, `${JSON.stringify(file, null, 2)}\n`);
   } catch (error) {
     const exists = codeOf(error) === "EEXIST";
     throw exists
       ? new CommandError(ExitStatus.failure, `${options.out}: already exists, and a cluster file is never overwritten; give another --out`)
       : error;
   }
+  for (const warning of warnings) process.stderr.write(`kiseki: warning: ${warning}\n`);
   reportOut(
     options.out,
     `kiseki: ${nameOfOut(options.out, "cluster file")} created; copy it to each node and run there: kiseki serve --cluster ${nameOfOut(options.out, "FILE")} --node-id NAME ...\n`,

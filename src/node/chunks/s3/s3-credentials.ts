@@ -35,6 +35,11 @@ export class S3Credentials {
     this.#source = own ?? stored ?? new S3Role(region);
   }
 
+  /** Whether neither the environment nor a file has keys, so that `keys` asks for a role. */
+  get needsRole(): boolean {
+    return this.#source instanceof S3Role;
+  }
+
   /** @throws NodeError "io": there are none */
   async keys(): Promise<S3Keys> {
     return this.#source instanceof S3Role ? await this.#source.keys() : this.#source;

@@ -321,6 +321,11 @@ export class EtcdClient {
     this.#next = leader;
   }
 
+  /** Resolves if the member responds. @throws GrpcError, and the TLS library's errors for an invalid certificate or key */
+  async ping(url: string): Promise<void> {
+    await statusFrom(this.#sendTo(url, STATUS, CALL_TIMEOUT_MS));
+  }
+
   #status(url: string): Promise<EtcdStatus | null> {
     return statusFrom(this.#sendTo(url, STATUS, CALL_TIMEOUT_MS)).catch(() => null);
   }

@@ -1,0 +1,123 @@
+/** The mistakes of a new cluster: `cluster init` names them, and a failed first `serve` binds its data directory to none of them. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { issueNode, makeCa } from "#common/pki/certificates.ts";
+import { newDirectory, refused, serveOnce } from "../recovery/site.ts";
+import { kiseki } from "../support/cli.ts";
+import { TestEtcd } from "../support/cluster/test-etcd.ts";
+import { until } from "../support/deadline.ts";
+import { freePort } from "../support/free-port.ts";
+import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { s3Error } from "../support/stores/memory-bucket.ts";
+import { NO_RESPONSE, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
+
+afterAll(cleanUp);
+Object.assign(process.env, SCRIPTED_KEYS);
+
+let etcd: TestEtcd;
+beforeAll(async () => {
+  etcd = await TestEtcd.start();
+  await until(async () => (await init()).warnings?.length === 0, "etcd to respond");
+});
+
+/** `changes` replace the options that work, and null omits one. `warnings` is null after a failure. */
+async function init(changes: Record<string, string | null> = {}) {
+  const file = join(tempDirectory("cluster-"), "cluster.json");
+  const usual = Object.fromEntries(etcd.options.flatMap((name, i) => (i % 2 === 0 ? [[name, etcd.options[i + 1]]] : [])));
+  const options = Object.entries({ ...usual, "--chunks": tempDirectory("chunks-"), ...changes }).filter(([, value]) => value !== null);
+  const { status, stderr } = await kiseki(["cluster", "init", ...options.flat(), "--out", file]);
+  return { file, status, stderr, warnings: status === 0 ? (stderr.match(/(?<=^kiseki: warning: ).*/gm) ?? []) : null };
+}
+
+const onS3 = (s3: ScriptedS3, chunks = "s3://bucket/site") => init({ "--chunks": chunks, "--s3-endpoint": s3.endpoint });
+const as = (file: string, node: string): string[] => ["--cluster", file, "--node-id", node];
+
+function fileWith(text: string): string {
+  const path = join(tempDirectory("file-"), "file");
+  writeFileSync(path, text, { mode: 0o600 });
+  return path;
+}
+
+test("[CLUSTER-21] cluster init names each mistake with etcd in one line, and writes no file", async () => {
+  const ca = await makeCa("other");
+  const other = await issueNode(ca, "other", "member", ["other.example"], 1);
+  const [otherCa, cert, key] = [ca.cert, other.cert, other.key].map(fileWith);
+  const listen = { hostname: "127.0.0.1", port: 0, socket: { data: (socket: Bun.Socket) => void socket.end() } };
+  using plain = Bun.listen(listen);
+  using misnamed = Bun.listen({ ...listen, tls: { ...other, ALPNProtocols: "\x02h2" } });
+  using silent = Bun.listen({ ...listen, socket: { data() {} } });
+  const mistakes: [Record<string, string | null>, string][] = [
+    [{ "--etcd": `https://127.0.0.1:${await freePort()}` }, "the connection is refused"],
+    [{ "--etcd": `https://127.0.0.1:${silent.port}` }, "check the address and the firewall"],
+    [{ "--etcd": `https://127.0.0.1:${plain.port}` }, "the port does not speak TLS"],
+    [{ "--etcd": etcd.urls[0].replace("https:", "http:") }, "whether it serves https://"],
+    [{ "--etcd": `https://127.0.0.1:${misnamed.port}`, "--etcd-ca": otherCa }, "does not name this host"],
+    [{ "--etcd-ca": null }, "from an unknown CA; give that CA with --etcd-ca"],
+    [{ "--etcd-ca": otherCa }, "is not from the CA in --etcd-ca"],
+    [{ "--etcd-ca": fileWith("text") }, "--etcd-ca is not a certificate"],
+    [{ "--etcd-cert": null, "--etcd-key": null }, "etcd requires a client certificate"],
+    [{ "--etcd-cert": cert, "--etcd-key": key }, "etcd refuses the certificate in --etcd-cert"],
+    [{ "--etcd-key": key }, "--etcd-key is not the key of --etcd-cert"],
+    [{ "--etcd-cert": key }, "--etcd-cert or --etcd-key is invalid"],
+  ];
+  for (const [changes, cause] of mistakes) {
+    const { status, stderr, file } = await init(changes);
+    expect([status, stderr.trimEnd().split("\n"), existsSync(file)]).toEqual([3, [expect.stringContaining(cause)], false]);
+  }
+});
+
+test("[CLUSTER-21] cluster init warns of a dead endpoint and of a store that it cannot use, and writes nothing to the store", async () => {
+  using s3 = new ScriptedS3();
+  using hung = new ScriptedS3();
+  hung.rule = () => NO_RESPONSE;
+  const late = onS3(hung);
+  const [dead, missing] = [`https://127.0.0.1:${await freePort()}`, join(tempDirectory("chunks-"), "missing")];
+  expect((await init({ "--etcd": `${etcd.urls[0]},${dead}`, "--chunks": missing })).warnings).toEqual([
+    `etcd does not respond at ${dead}: the connection is refused; check the port, and that etcd is running`,
+    expect.stringContaining(`${missing} can't be reached from this machine (no such directory)`),
+  ]);
+  expect([(await onS3(s3)).warnings, s3.bucket.objects.size, existsSync(missing)]).toEqual([[], 0, false]);
+  s3.bucket.objects.set("site/kiseki.json", { bytes: Buffer.from('{"cluster": "other"}'), modified: new Date() });
+  expect((await onS3(s3)).warnings).toEqual([expect.stringContaining("belongs to another cluster (other)")]);
+  s3.rule = () => s3Error(404, "NoSuchBucket");
+  expect((await onS3(s3)).warnings).toEqual([expect.stringContaining("there is no such bucket")]);
+  expect((await late).warnings).toEqual([expect.stringContaining("can't be reached from this machine (no response within")]);
+});
+
+test("[CLUSTER-22] after failed first starts, a data directory accepts a corrected or a new cluster file, and another id", async () => {
+  using s3 = new ScriptedS3();
+  const dataDir = newDirectory();
+  const edited = (file: string, from: string, to: string): string => fileWith(readFileSync(file, "utf8").replace(from, to));
+
+  const deadEtcd = edited((await onS3(s3)).file, etcd.urls[0], `https://127.0.0.1:${await freePort()}`);
+  const waiting = Bun.spawn([KISEKI, "serve", "--listen", "127.0.0.1:0", "--data-dir", dataDir, ...as(deadEtcd, "x")], {
+    stdio: ["ignore", "ignore", "ignore"],
+  });
+  await until(() => existsSync(join(dataDir, "pki")), "the node to take the cluster's keys").finally(() => waiting.kill("SIGKILL"));
+  await waiting.exited;
+
+  const { file } = await onS3(s3, "s3://bucket/taken");
+  s3.bucket.objects.set("taken/kiseki.json", { bytes: Buffer.from('{"cluster": "other"}'), modified: new Date() });
+  expect(await serveOnce(dataDir, as(file, "y"))).toMatchObject(refused("belongs to another cluster"));
+
+  // This start fails after it has opened its store.
+  using occupied = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
+  const late = [...as((await onS3(s3, "s3://bucket/early")).file, "z"), "--listen", `127.0.0.1:${occupied.port}`];
+  expect(await kiseki(["serve", "--data-dir", dataDir, ...late])).toMatchObject(refused("address already in use"));
+
+  await using node = await TestNode.start({ dataDir, args: as(edited(file, "bucket/taken", "bucket/free"), "a") });
+  const { cluster } = JSON.parse(readFileSync(file, "utf8"));
+  expect(JSON.parse(readFileSync(await node.credentials("t"), "utf8"))).toMatchObject({ cluster });
+  expect(JSON.parse(readFileSync(join(dataDir, "chunks.json"), "utf8"))).toMatchObject({ cluster, chunks: "s3://bucket/free" });
+});
+
+test("[CLUSTER-22] a data directory keeps its CA once it has joined, or has issued credentials", async () => {
+  const [first, second] = [(await init()).file, (await init()).file];
+  const [joined, issuing] = [await TestNode.start({ args: as(first, "a") }), newDirectory()];
+  expect(await serveOnce(issuing, as(first, "a"))).toMatchObject(refused("node a is already running"));
+  await runOk(KISEKI, ["tenant", "create", "t", "--ca", join(issuing, "pki"), "--out", join(tempDirectory("tenant-"), "t.json")]);
+  await joined.stop();
+  for (const dataDir of [joined.dataDir, issuing])
+    expect(await serveOnce(dataDir, as(second, "a"))).toMatchObject(refused("has the keys of another cluster"));
+});
