@@ -4,6 +4,7 @@ import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { refused, Site, serveOnce } from "../recovery/site.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
@@ -71,6 +72,15 @@ test("[CLUSTER-23] a data directory refuses another id, also the default one, an
   }
   expect(await keysOfNode(cluster)).toEqual(before);
   await node.restart();
+});
+
+test("[CLUSTER-23] a repeated import refuses another id", async () => {
+  const single = await TestNode.start();
+  await single.stop();
+  const site = await Site.create(["--ca", join(single.dataDir, "pki")]);
+  const importAs = (id: string) => run(KISEKI, ["cluster", "import", ...site.as(id), "--data-dir", single.dataDir]);
+  expect([await importAs("a"), await importAs("b")]).toMatchObject([{ status: 0 }, refused("belongs to node a, not b")]);
+  expect(await serveOnce(single.dataDir, site.as("b"))).toMatchObject(refused("belongs to node a, not b"));
 });
 
 test("[CLUSTER-8] a replacement waits for a silent node's lease, and that node exits when it returns", async () => {
