@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { type BucketRequest, s3Error } from "../support/stores/memory-bucket.ts";
 import { NO_RESPONSE, SCRIPTED_CHUNKS, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
@@ -117,7 +118,7 @@ test("[CLUSTER-19] a shared directory needs the mark before the cluster has any 
   expect(existsSync(join(shared, "_kiseki/claim"))).toBeTrue();
 });
 
-test("[CLUSTER-20] after a move, a node refuses the old store, even if that has the same name and could not be closed", async () => {
+longTest("[CLUSTER-20] after a move, a node refuses the old store, even if that has the same name and could not be closed", async () => {
   using old = new ScriptedS3();
   using next = new ScriptedS3();
   const site = await siteOn(old);
