@@ -1,23 +1,33 @@
 /** Implements `kiseki flush`. */
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
-import { mountAt } from "#common/process/system/mountinfo.ts";
-import { mountpointOf } from "../shared/mounts/mounted-path.ts";
-import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
-import { ChangesLost, FlushDenied, flushOrReportLoss, STAYS_MOUNTED } from "../umount/flush.ts";
+import { type MountEntry, mountOf } from "#common/process/system/mountinfo.ts";
+import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
+import { locate, mountpointOf } from "../shared/mounts/mounted-path.ts";
+import { isUncovered, MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
+import { ChangesLost, FlushDenied, flushOrReportLoss, RootHidden, STAYS_MOUNTED } from "../umount/flush.ts";
 import { reportWhenSlow } from "../umount/run.ts";
 
 /** @throws CommandError unless every change is stored */
 export async function flushCommand(path: string): Promise<void> {
-  const mountpoint = mountpointOf(path);
-  const mount = mountAt(mountpoint);
-  if (mount?.type !== MOUNT_TYPE)
-    throw new CommandError(ExitStatus.failure, `${mountpoint}: not in a kiseki mount; see: findmnt -t fuse.kiseki`);
+  const mount = await mountToFlush(path);
+  const { mountpoint } = mount;
   const ended = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushOrReportLoss(mount)).catch((error: unknown) => {
-    throw error instanceof CommandError ? withOwnRemedy(error, mountpoint) : error;
+    throw error instanceof CommandError && !(error instanceof RootHidden) ? withOwnRemedy(error, mountpoint) : error;
   });
   if (ended !== null)
     throw new CommandError(ExitStatus.failure, `${mountpoint}: ${ended}; unflushed data is lost. Run: kiseki umount ${mountpoint}`);
+}
+
+/** The mount that a path leads into. That may be a bind mount, or an overlay whose top layer is in a kiseki mount. @throws CommandError */
+async function mountToFlush(path: string): Promise<MountEntry> {
+  const named = mountpointOf(path);
+  // The caller may be allowed to enter a bind mount, but not its original.
+  const mount = mountOf(locate(path, { follow: true })?.path ?? named);
+  const isKiseki = mount?.type === "overlay" ? (await askThroughKernel(mount)) !== "unknown" : mount?.type === MOUNT_TYPE;
+  if (mount === null || !isKiseki || !isUncovered(mount))
+    throw new CommandError(ExitStatus.failure, `${named}: not in a kiseki mount; see: findmnt -t fuse.kiseki`);
+  return mount;
 }
 
 /** The errors of a flush end with the remedy for `kiseki umount`. */

@@ -9,7 +9,7 @@ import { requireResolvable } from "#common/process/lifecycle/working-directory.t
 import { type MountEntry, mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { basename, dirname, join, normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { findMount } from "./find-mount.ts";
-import { MOUNT_TYPE, refuseLocation, resolveMountpoint } from "./mountpoint.ts";
+import { isUncovered, MOUNT_TYPE, refuseLocation, resolveMountpoint } from "./mountpoint.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
   ENOENT: "no such file or directory",
@@ -57,8 +57,11 @@ function inMount(path: string): LocatedPath | null {
   const mounts = readMounts();
   const own = mountOf(path, mounts);
   if (own?.type !== MOUNT_TYPE) return null;
-  const isOriginal = ({ device, root, mountpoint }: MountEntry) =>
-    device === own.device && root === "/" && findRuntimeEntry(mountpoint) !== null;
+  const isOriginal = (mount: MountEntry): boolean =>
+    mount.device === own.device &&
+    mount.root === "/" &&
+    findRuntimeEntry(mount.mountpoint) !== null &&
+    (mount === own || isUncovered(mount));
   return { path, mount: mounts.find(isOriginal) ?? own, treePath: normalize(`${own.root}/${path.slice(own.mountpoint.length)}`) };
 }
 

@@ -18,6 +18,7 @@ import {
   type StatFs,
 } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { FLUSH_XATTR } from "#common/process/lifecycle/flush-request.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import { bytesOf } from "../wire/replies.ts";
@@ -335,6 +336,7 @@ export const OPERATIONS: readonly Operation[] = [
       const size = request.u32(BODY + k.fuse_getxattr_in.size);
       const name = request.lastName(BODY + k.fuse_getxattr_in.SIZE);
       if (name === LINEAGE_XATTR && lineage !== null) return lineage(request.ino).then((text) => valueReply(Buffer.from(text), size));
+      if (name === FLUSH_XATTR) return after(vfs.fsyncdir(vfs.rootIno), () => valueReply(new Uint8Array(), size));
       if (name === REPORT_XATTR && report !== null)
         return report(knownId(request.uid, request.pid, "Uid")).then((text) => valueReply(Buffer.from(text), size));
       return after(vfs.getxattr(request.ino, checkNameToRead(name, hasAcls)), (value) => valueReply(value, size));
