@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { wholeLines } from "../support/live-files.ts";
+import { issueGrantFile } from "../support/node/grants.ts";
 
 /** For the first request of a new connection. */
 const TIMEOUT_MS = 30_000;
@@ -86,4 +87,19 @@ test("kiseki status of a node shows a tenant its own statistics, and the CA's ho
   expect(all.stdout).toMatch(/^seen +4\.\d MiB +no limit +\d+ +1 +1 +[1-9]\d*$/m);
   expect((await kiseki(["status", "--data-addr", "127.0.0.1:1", ...own])).status).toBe(3);
   await mount.unmount();
+});
+
+test("[LOAD-2] --by job sums the machines of a job, whose grants have the labels of the Slurm scripts", async () => {
+  const credentials = await node.credentials("t");
+  const mounts = await Promise.all(
+    ["alice@cn01:job-17", "alice@cn02:job-17", "alice@cn01:job-18"].map(async (label) => {
+      const { file } = await issueGrantFile(node, credentials, "--label", label);
+      return await TestMount.mount({ addr: node.addr, credentials: async () => file });
+    }),
+  );
+  await untilThere(mounts.length, "--credentials", credentials);
+  const jobs = await clientsBy("--credentials", credentials, "--by", "job", "--interval", "0.1");
+  expect(jobs).toHaveLength(2);
+  expect(jobs).toContainEqual(expect.objectContaining({ job: "alice:job-17", tenant: "t", clients: 2 }));
+  expect(jobs).toContainEqual(expect.objectContaining({ job: "alice:job-18", tenant: "t", clients: 1 }));
 });

@@ -13,7 +13,9 @@ export function registerClients(program: Command): void {
       "List the clients of a node or cluster, the busiest first. Shows the host, grant label, namespaces and traffic of each client of the tenant, and who waits for whose lock.",
     )
     .option("--watch", "show a live table of the requests, bytes and owner's CPU time per second")
-    .addOption(new Option("--by <group>", "show the rates, summed for each group").choices(GROUPINGS))
+    .addOption(
+      new Option("--by <group>", "show the rates, summed for each group; a job is a label without its machine's name").choices(GROUPINGS),
+    )
     .addOption(new Option("--sort <rate>", "rank by this rate; load combines the others").choices(ORDERS).default("load"))
     .option("--interval <time>", "seconds over which the rates are measured", "1")
     .addOption(new Option("--count <n>", "watch, and exit after this many tables").implies({ watch: true }))
@@ -21,7 +23,7 @@ export function registerClients(program: Command): void {
     .option("--json", "print one JSON object per client or group")
     .addHelpText(
       "after",
-      "\nExamples:\n  kiseki clients --data-dir /srv/kiseki\n  kiseki clients --data-dir /srv/kiseki --watch --by label --count 3",
+      "\nExamples:\n  kiseki clients --data-dir /srv/kiseki\n  kiseki clients --data-dir /srv/kiseki --watch --by job --count 3",
     )
     .action(async (options: ClientsOptions) => {
       const { clients } = await import("./run.ts");

@@ -1,4 +1,4 @@
-/** Sums the rates of the clients that have the same label, host or namespace. */
+/** Sums the rates of the clients that have the same label, job, host or namespace. */
 import type { RatedClient, Rates } from "#common/protocol/model/client-loads.ts";
 import type { GROUPINGS } from "./options.ts";
 
@@ -23,9 +23,18 @@ export function sumOf(all: readonly { readonly rates: Rates | null }[]): Rates {
   };
 }
 
+/**
+ * A label without the machine's name. Each machine of a job has a grant of its own: contrib/slurm/grant.sh labels it USER@NODE:job-ID, and
+ * the CSI controller csi:CLUSTER:VOLUME:MACHINE.
+ */
+export function jobOf(label: string): string {
+  return label.replace(/@[^@:]+(?=:job-\d+$)/, "").replace(/^(csi:[0-9a-f]+:[0-9a-f]+):[^:]+$/, "$1");
+}
+
 function sharesOf({ client: { info, label }, rates, byNamespace }: RatedClient, by: Grouping) {
   if (by === "host") return [{ name: info.host, tenant: null, rates }];
   if (by === "label") return [{ name: label, tenant: info.tenant, rates }];
+  if (by === "job") return [{ name: jobOf(label), tenant: info.tenant, rates }];
   return [...byNamespace].map(([name, part]) => ({ name, tenant: info.tenant, rates: part }));
 }
 

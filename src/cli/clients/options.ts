@@ -1,7 +1,7 @@
 /** The parsed options of `kiseki clients`. */
 import type { NodeOptions } from "../shared/options/node-options.ts";
 
-export const GROUPINGS = ["client", "label", "host", "namespace"] as const;
+export const GROUPINGS = ["client", "label", "job", "host", "namespace"] as const;
 export const ORDERS = ["load", "requests", "written", "read", "cpu"] as const;
 
 export interface ClientsOptions extends NodeOptions {

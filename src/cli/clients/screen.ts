@@ -1,4 +1,6 @@
 /** Fits the live table to a terminal. A line that wrapped or scrolled would push the busiest clients off the screen. */
+import { isIP } from "node:net";
+import { jobOf } from "./groups.ts";
 import { linesOf, type Table } from "./tables.ts";
 
 /** The size of a terminal that does not report one. */
@@ -29,8 +31,31 @@ export function screenOf(heading: readonly string[], table: Table, locks: Table,
 }
 
 function fitted(table: Table, top: number, width: number): string[] {
+  const fits = (lines: readonly string[]): boolean => lines.every((line) => line.length <= width);
+  const narrow = fits(linesOf(table, top)) ? table : withoutRepeats(table);
   for (let textMaxLength = width; ; textMaxLength--) {
-    const lines = linesOf(table, top, textMaxLength);
-    if (textMaxLength <= TEXT_MIN_LENGTH || lines.every((line) => line.length <= width)) return lines;
+    const lines = linesOf(narrow, top, textMaxLength);
+    if (textMaxLength <= TEXT_MIN_LENGTH || fits(lines)) return lines;
   }
+}
+
+/** Omits what tells no rows apart: the domains of hosts, the machine in a label that has its host next to it, and the only tenant. */
+function withoutRepeats({ header, rows }: Table): Table {
+  const distinct = (column: number, form = (cell: string): string => cell): number =>
+    new Set(rows.map((row) => form(row[column] ?? ""))).size;
+  const forms = header.map((title, column) => {
+    if (title === "HOST") return distinct(column, withoutDomain) === distinct(column) ? withoutDomain : null;
+    return header[column + 1] === "HOST" ? jobOf : null;
+  });
+  const tenant = header.indexOf("TENANT");
+  const omitted = distinct(tenant) === 1 ? tenant : -1;
+  const isKept = (_: string, column: number): boolean => column !== omitted;
+  return {
+    header: header.filter(isKept),
+    rows: rows.map((row) => row.map((cell, column) => forms[column]?.(cell) ?? cell).filter(isKept)),
+  };
+}
+
+function withoutDomain(host: string): string {
+  return isIP(host) === 0 ? host.replace(/\..*/, "") : host;
 }

@@ -5,6 +5,7 @@ import type { RatedClient, Rates } from "#common/protocol/model/client-loads.ts"
 import { columns, type Row } from "../shared/output/columns.ts";
 import { counted, humanBytes, humanCount, humanSeconds, humanShare } from "../shared/output/quantities.ts";
 import { type Group, type Grouping, sumOf } from "./groups.ts";
+import { shortForms } from "./short-forms.ts";
 
 export interface Table {
   readonly header: Row;
@@ -15,16 +16,19 @@ const RATES: Row = ["REQUESTS/S", "WRITTEN/S", "READ/S", "CPU"];
 const TOTALS: Row = ["REQUESTS", "WRITTEN", "READ"];
 const FIGURES: ReadonlySet<string> = new Set([...RATES, ...TOTALS, "CLIENTS", "INODE"]);
 
-/** The header and the first `top` rows. A cell of text is shortened in its middle to `textMaxLength`, since labels differ at both ends. */
+/** The header and the first `top` rows. Cells of text are shortened to `textMaxLength`, as far as they stay distinct. */
 export function linesOf({ header, rows }: Table, top: number, textMaxLength = Number.POSITIVE_INFINITY): string[] {
   const isText = (column: number): boolean => !FIGURES.has(header[column] ?? "");
-  const shown = (cell: string, column: number): string => {
-    const text = printable(cell) || "-";
-    if (!isText(column) || text.length <= textMaxLength) return text;
-    const head = Math.floor((textMaxLength - 1) / 2);
-    return `${text.slice(0, head)}~${text.slice(head + 1 - textMaxLength)}`;
-  };
-  const lines = columns([header, ...rows.slice(0, top).map((row) => row.map(shown))], isText);
+  const whole = rows.slice(0, top).map((row) => row.map((cell) => printable(cell) || "-"));
+  const short = header.map((_, column) =>
+    isText(column)
+      ? shortForms(
+          whole.map((row) => row[column] ?? ""),
+          textMaxLength,
+        )
+      : null,
+  );
+  const lines = columns([header, ...whole.map((row) => row.map((cell, column) => short[column]?.get(cell) ?? cell))], isText);
   return rows.length > top ? [...lines, `and ${humanCount(rows.length - top)} more`] : lines;
 }
 
