@@ -3,6 +3,7 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { join } from "node:path";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { isMounted } from "../support/mount/test-mount.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -18,7 +19,8 @@ describe.each([
   ["01afa83", "0.4.0"],
   ["570f43d", "0.5.0"],
   ["0790f0e", "0.6.0"],
-  ["b296cb5", "0.7.0"],
+  ...(IS_LONG ? ([["b296cb5", "0.7.0"]] as const) : []),
+  ["33b4492", "0.8.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -95,6 +97,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["570f43d", "status"],
     ["0790f0e", "status"],
     ["b296cb5", "status"],
+    ["33b4492", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

@@ -25,9 +25,10 @@ const LONG_RELEASES = [
   ["0.4.0", "01afa83"],
   ["0.5.0", "570f43d"],
   ["0.6.0", "0790f0e"],
+  ["0.7.0", "b296cb5"],
 ] as const;
 
-test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.7.0", "b296cb5"]] as const)(
+test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.8.0", "33b4492"]] as const)(
   "a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced",
   async (version, release) => {
     const old = await releaseBinary(release);

@@ -1,14 +1,21 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.7.0 stored, and the many grants of later formats, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.8.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterEach, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
 afterEach(cleanUp);
 
 const startNode = async (fixture: Fixture): Promise<string> => (await TestNode.start({ dataDir: fixture.path("data") })).addr;
 const startCluster = (fixture: Fixture): Promise<string> => fixture.startCluster();
+
+/** 0.7.0 wrote the same formats as 0.8.0. */
+const LONG_ARCHIVES = [
+  ["b296cb5", "data/pki", startNode],
+  ["b296cb5-cluster", "a/pki", startCluster],
+] as const;
 
 test.each([
   ["9cc5e22", "data/pki", startNode],
@@ -19,8 +26,9 @@ test.each([
   ["570f43d-cluster", "a/pki", startCluster],
   ["0790f0e", "data/pki", startNode],
   ["0790f0e-cluster", "a/pki", startCluster],
-  ["b296cb5", "data/pki", startNode],
-  ["b296cb5-cluster", "a/pki", startCluster],
+  ...(IS_LONG ? LONG_ARCHIVES : []),
+  ["33b4492", "data/pki", startNode],
+  ["33b4492-cluster", "a/pki", startCluster],
 ] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
