@@ -21,29 +21,44 @@ interface Setup {
   readonly mount?: readonly string[];
   /** Whether the subject imports with kiseki sync. */
   readonly syncs?: boolean;
+  /** Whether the mounts have a grant, as those of jobs do, instead of the tenant's own credentials. */
+  readonly hasGrant?: boolean;
   readonly hasRelay?: boolean;
   /** Whether a node on S3 has a chunk cache. Without one, every read goes to the store. */
   readonly hasChunkCache?: boolean;
 }
 
+interface Connection {
+  readonly addr: string;
+  /** The file of the mounts. */
+  readonly credentials: string;
+  /** The tenant's own file, which a snapshot needs. */
+  readonly tenantCredentials: string;
+}
+
 async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   const home = tempDirectory("kiseki-");
-  const [data, credentials] = [join(home, "node"), join(home, "t.json")];
+  const [data, tenantCredentials] = [join(home, "node"), join(home, "t.json")];
   const serve = async (listen: string): Promise<Daemon> => {
     const started = startDaemon([binary, "serve", "--data-dir", data, "--listen", listen, ...(setup.serve ?? [])], setup.env);
     await until(() => started.isRunning() && existsSync(join(data, "listen")), "the node to listen");
     return started;
   };
   let node = await serve(`127.0.0.1:${await freePort()}`);
-  await runOk(binary, ["tenant", "create", "t", "--ca", join(data, "pki"), "--out", credentials]);
+  await runOk(binary, ["tenant", "create", "t", "--ca", join(data, "pki"), "--out", tenantCredentials]);
   const addr = readFileSync(join(data, "listen"), "utf8").trim();
+  const credentials = setup.hasGrant === true ? join(home, "job.json") : tenantCredentials;
+  if (setup.hasGrant === true) {
+    const issuer = ["--ca", join(data, "pki"), "--data-addr", addr, "--credentials", tenantCredentials];
+    await runOk(binary, ["tenant", "grant", "t", ...issuer, "--namespace", "default:rw", "--expires", "7d", "--out", credentials]);
+  }
   const relay = setup.hasRelay === true ? await DelayRelay.open(addr) : null;
   const restartCold = async (): Promise<void> => {
     await node.stop();
     for (const name of ["listen", "chunk-cache"]) rmSync(join(data, name), { recursive: true, force: true });
     node = await serve(addr);
   };
-  const filesystem = await mountKiseki(binary, { addr: relay?.addr ?? addr, credentials }, setup, restartCold);
+  const filesystem = await mountKiseki(binary, { addr: relay?.addr ?? addr, credentials, tenantCredentials }, setup, restartCold);
   return relay === null ? filesystem : { ...filesystem, relay };
 }
 
@@ -54,12 +69,7 @@ async function installForUser(binary: string, credentials: string, home: string)
   return [...variables, ...AS_USER, "env", `--chdir=${home}`, join(home, "kiseki")];
 }
 
-async function mountKiseki(
-  binary: string,
-  connection: { readonly addr: string; readonly credentials: string },
-  setup: Setup,
-  restartCold: () => Promise<void>,
-): Promise<Filesystem> {
+async function mountKiseki(binary: string, connection: Connection, setup: Setup, restartCold: () => Promise<void>): Promise<Filesystem> {
   const home = tempDirectory("client-");
   const memory = memoryDirectory();
   const path = join(home, "mnt");
@@ -76,7 +86,10 @@ async function mountKiseki(
     coldServer = false,
     asUser = false,
   }: MountOptions = {}): Promise<void> => {
-    if (snapshot && !hasSnapshot) await kiseki("snapshot", "create", path, SNAPSHOT);
+    if (snapshot && !hasSnapshot)
+      await runOk(binary, ["snapshot", "create", path, SNAPSHOT, "--credentials", connection.tenantCredentials], {
+        timeoutMs: STEP_TIMEOUT_MS,
+      });
     hasSnapshot ||= snapshot;
     if (isMounted(path)) await kiseki("umount", path);
     if (coldServer) await restartCold();

@@ -8,9 +8,9 @@ import { livingThreadsMicroseconds } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 import { createSample, inParts, PICTURES, type Sample, TEXTS } from "./epochs.ts";
 
-const ENCRYPTED = kisekiSubject("encrypted");
-const PLAINTEXT = kisekiSubject("plaintext", { mount: ["cache_encryption=off", "nopassthrough"] });
-const PASSTHROUGH = kisekiSubject("passthrough", { mount: ["cache_encryption=off"] });
+const ENCRYPTED = kisekiSubject("encrypted", { hasGrant: true });
+const PLAINTEXT = kisekiSubject("plaintext", { hasGrant: true, mount: ["cache_encryption=off", "nopassthrough"] });
+const PASSTHROUGH = kisekiSubject("passthrough", { hasGrant: true, mount: ["cache_encryption=off"] });
 const STREAM_MIB = 128;
 
 /** Returns the result of `work`, and the CPU time that the mount process has taken meanwhile. */

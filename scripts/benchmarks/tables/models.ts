@@ -111,6 +111,6 @@ const writes: Scenario = {
 
 export const MODELS: Table = {
   name: "models",
-  subjects: [kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true }), rcloneOnS3(STORE_LATENCY_MS)],
+  subjects: [kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true, hasGrant: true }), rcloneOnS3(STORE_LATENCY_MS)],
   scenarios: [reads, writes],
 };

@@ -6,10 +6,11 @@ import { runOk } from "#test/support/harness.ts";
 import { coldMounts, peakMemoryMib } from "../harness/machine.ts";
 import { type Contender, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type LargeFile, onDataset, onFile, secondsOf, shell } from "../harness/workload.ts";
-import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
+import { kisekiSubject } from "../subjects/kiseki.ts";
 import { CEPH_FUSE, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
 import { createSample, datasetOf, inParts, PICTURES, READERS, type Sample, TEXTS } from "./epochs.ts";
 
+const KISEKI_JOB = kisekiSubject("kiseki", { hasGrant: true });
 /** A mount prefetches small files, and would do so between two turns. So a turn is a whole epoch of this smaller dataset. */
 const FEW_TEXTS: Sample = { ...TEXTS, files: 1_500 };
 /** A warm epoch is short, so it can repeat in each round. */
@@ -48,7 +49,7 @@ function stagedEpoch(sample: Sample, rounds: number): Scenario {
   const [epoch, staging, memory] = [`staged-epoch-${sample.name}`, `staging-${sample.name}`, `staged-memory-${sample.name}`];
   return {
     rows: [...rowsOf("files/s", epoch, staging), ...rowsOf("MiB", memory)],
-    subjects: [KISEKI_DEFAULT, LOCAL_DISK],
+    subjects: [KISEKI_JOB, LOCAL_DISK],
     rounds,
     prepare: (round) => createSample(round, sample),
     async round(round) {
@@ -113,7 +114,7 @@ const model: Scenario = {
 
 export const TRAINING: Table = {
   name: "training",
-  subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, PASSTHROUGH],
+  subjects: [KISEKI_JOB, LOCAL_DISK, CEPH_FUSE, PASSTHROUGH],
   scenarios: [
     stagedEpoch(TEXTS, 3),
     stagedEpoch(PICTURES, 5),
