@@ -68,7 +68,7 @@ async function expectFlush(flushed: TestMount, file: string, flush: () => Promis
 }
 
 test.each(["./kiseki flush", "sync -d"])(
-  "[BUFFER-2] %s in a bound subdirectory stores an open file before the host dies",
+  "[BUFFER-9] %s in a bound subdirectory stores an open file before the host dies",
   async (command) => {
     const dying = await mountWithGrant();
     const name = `job/deep/${command.slice(-2)}`;
@@ -89,23 +89,28 @@ test.each([
   ["a read-only bind", `${BIND} -o ro`, "./kiseki flush data"],
   ["a user who cannot read the mount's root", BIND, `${AS_NOBODY} ./kiseki flush data`],
   ["an overlay", OVERLAY, "./kiseki flush data/deep"],
-])("[BUFFER-2] kiseki flush stores the whole mount from %s", async (_, binds, command) => {
+])("[BUFFER-9] kiseki flush stores the whole mount from %s", async (_, binds, command) => {
   await expectFlush(mount, "outside", () => inContainer(mount, binds, command));
 });
 
 test.each([
   ["a bound file", `mount --bind $HOST/${FILE} file`, "sync -d file"],
   ["an overlay", OVERLAY, "sync -d data"],
-])("[BUFFER-2] sync stores the files of %s", async (_, binds, command) => {
+])("[BUFFER-9] sync stores the files of %s", async (_, binds, command) => {
   await expectFlush(mount, FILE, () => inContainer(mount, binds, command));
 });
 
-test("[BUFFER-2] kiseki umount of a container's bind stores the whole mount", async () => {
+test("[BUFFER-9] kiseki umount of a container's bind stores the whole mount", async () => {
   const unmount = (): Promise<RunResult> => inContainer(mount, BIND, "./kiseki umount --lazy data");
   await expectFlush(mount, "outside", unmount, `${cwd}/data: flushed; unmounted, ends when its last file is closed\n`);
 });
 
-test("[BUFFER-2] a directory that covers the mount is not flushed in its place", async () => {
+test("kiseki snapshot create in a container first stores its open files", async () => {
+  const create = `./kiseki snapshot create data bound --credentials ${await node.credentials("t")} > /dev/null 2>&1`;
+  await expectFlush(mount, FILE, () => inContainer(mount, BIND, create));
+});
+
+test("[BUFFER-9] a directory that covers the mount is not flushed in its place", async () => {
   const cover = "mount -t tmpfs none $(dirname $HOST); mkdir $HOST";
   await expectFlush(mount, FILE, () => inContainer(mount, BIND, "./kiseki flush data", cover));
   expect(await inContainer(mount, BIND, "./kiseki flush $HOST", cover)).toMatchObject({
@@ -126,13 +131,13 @@ test("an overlay whose upper layer is elsewhere is refused, and so is a user who
 test.each([
   ["several namespaces", { namespace: "default,second" }, "default/job", `default/${FILE}`],
   ["a subdirectory", { args: ["-o", "subdir=/job"] }, "deep", "deep/results"],
-])("[BUFFER-2] both commands flush a part of a mount of %s", async (_, options, part, file) => {
+])("[BUFFER-9] both commands flush a part of a mount of %s", async (_, options, part, file) => {
   await using other = await mountWithGrant(options);
   for (const command of ["./kiseki flush data", "sync -d data"])
     await expectFlush(other, file, () => inContainer(other, `mount --bind $HOST/${part} data`, command));
 });
 
-test("[BUFFER-2] the root of a user namespace flushes the mount of its own user", async () => {
+test("[BUFFER-9] the root of a user namespace flushes the mount of its own user", async () => {
   const script = `
     kiseki mount data --data-addr $NODE --tenant acme; mkdir data/job bound; touch data/job/results
     read < <(exec python3 -c '${WRITER}' data/job/results)
@@ -148,11 +153,11 @@ describe("a mount of 0.8.0", () => {
     older = await mountWithGrant({ binary: await releaseBinary("33b4492") });
   }, 600_000);
 
-  test("[BUFFER-2] is flushed through its root, if that is in reach", async () => {
+  test("[BUFFER-9] is flushed through its root, if that is in reach", async () => {
     await expectFlush(older, FILE, () => inContainer(older, BIND, "./kiseki flush data", "true"));
   });
 
-  test.each(["flush", "umount"])("[BUFFER-2] fails kiseki %s otherwise", async (command) => {
+  test.each(["flush", "umount"])("[BUFFER-9] fails kiseki %s otherwise", async (command) => {
     const { status, stderr } = await inContainer(older, BIND, `./kiseki ${command} data`, "mount -t tmpfs none $HOST");
     expect([status, stderr]).toEqual([
       1,

@@ -89,7 +89,7 @@ test("kiseki status of a node shows a tenant its own statistics, and the CA's ho
   await mount.unmount();
 });
 
-test("[LOAD-2] --by job sums the machines of a job, whose grants have the labels of the Slurm scripts", async () => {
+test("[LOAD-4] --by job sums the machines of a job, whose grants have the labels of the Slurm scripts", async () => {
   const credentials = await node.credentials("t");
   const mounts = await Promise.all(
     ["alice@cn01:job-17", "alice@cn02:job-17", "alice@cn01:job-18"].map(async (label) => {

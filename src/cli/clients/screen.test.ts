@@ -33,6 +33,6 @@ test.each([
     ["10.128.17.5", "11.128.17.5"],
     ["10.128.17.5", "11.128.17.5"],
   ],
-])("[LOAD-2] at 80 columns, %j can be told apart", (hosts, shown) => {
+])("[LOAD-4] at 80 columns, %j can be told apart", (hosts, shown) => {
   expect(shownAt80(hosts)).toEqual(shown.map((host) => ["alice:job-17", host]));
 });

@@ -10,7 +10,7 @@ beforeAll(async () => {
 });
 afterAll(() => node.stop());
 
-test("[BUFFER-2] fsync of a directory flushes the files that have a name below it, and no others", async () => {
+test("[BUFFER-9] fsync of a directory flushes the files that have a name below it, and no others", async () => {
   const [mount, other] = await TestFilesystem.pair(node);
   const { fs } = mount;
   const mkdir = async (parent: number, name: string): Promise<number> => (await fs.mkdir(caller(), parent, name, 0o755)).ino;
