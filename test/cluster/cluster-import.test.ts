@@ -190,7 +190,7 @@ longTest(
     const init = async (of: TestEtcd, dataDir: string, prefix: string): Promise<string> => {
       const file = join(directory, `${prefix}.json`);
       const args = ["cluster", "init", ...of.options, "--ca", join(dataDir, "pki"), "--chunks", `s3://${bucket}/${prefix}`, "--out", file];
-      await until(async () => (await run(KISEKI, args)).status === 0, "etcd to answer");
+      await until(async () => (await run(KISEKI, [...args, "--s3-endpoint", endpoint])).status === 0, "etcd to answer");
       return file;
     };
     const begin = async (dataDir: string, file: string) => {

@@ -17,8 +17,8 @@ afterAll(cleanUp);
 
 test("[BACKUP-5, BACKUP-9] with etcd and all disks lost, a new node is refused, and the bucket recovers the cluster", async () => {
   const env = s3.environment;
-  const site = await Site.create([], `s3://${s3.bucket}/lost`);
   const access = ["--s3-endpoint", s3.direct.endpoint];
+  const site = await Site.create(access, `s3://${s3.bucket}/lost`);
   const port = await freePort();
   const node = await TestNode.start({ args: [...site.as("a"), ...access, "--metadata-backup-interval", "1s", "--http", `${port}`], env });
   const credentials = await node.credentials("t");

@@ -304,6 +304,7 @@ test("tenants in another pool and in a bucket stay there, on a single node and i
     join(dataDir, "pki"),
     "--chunks",
     `rados://${CEPH_POOL}/together`,
+    ...access,
     "--out",
     file,
   ];
@@ -338,7 +339,7 @@ test("a cluster's node counts store requests and cache hits; cluster status fail
   writeFileSync(keys, `[default]\n${lines.join("")}`, { mode: 0o600 });
   const cluster = await TestCluster.start({
     names: ["a"],
-    init: ["--chunks", `s3://${ceph.settings.S3_BUCKET}/watched`],
+    init: ["--chunks", `s3://${ceph.settings.S3_BUCKET}/watched`, "--s3-endpoint", ceph.settings.S3_ENDPOINT],
     serve: () => ["--s3-endpoint", ceph.settings.S3_ENDPOINT, "--s3-credentials", keys, "--chunk-cache-max", "64M", "--http", String(port)],
   });
   const mount = await TestMount.mount(cluster, { args: ["-o", "cache_mode=bypass"] });
