@@ -193,7 +193,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "## Other problems": "stop_jobs",
     },
     commands: {
-      "--watch": { until: "grep -A 1 ^LABEL /run/screen | grep bob:job-18" },
+      "--watch": { until: "grep -A 1 ^JOB /run/screen | grep bob:job-18" },
     },
   },
   "docs/operate/UPGRADES.md": {

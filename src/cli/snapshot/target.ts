@@ -1,5 +1,4 @@
 /** Finds the namespace and the path that a snapshot command names, and connects to its node. */
-import { open } from "node:fs/promises";
 import { originalNameOf } from "#client/admin/namespace-table.ts";
 import { type Snapshot, snapshotsOf } from "#client/admin/snapshots.ts";
 import { refuseOutsideGrant } from "#client/assembly/within-grant.ts";
@@ -11,6 +10,7 @@ import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { passphraseSource } from "#common/process/passphrase.ts";
 import { printable } from "#common/process/printable.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { namespaceOf, SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
@@ -20,6 +20,7 @@ import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { type MountedPlace, mountedPlace } from "../shared/mounts/mounted-place.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
 import { UsageError } from "../shared/usage-error.ts";
+import { flushOrReportLoss, STAYS_MOUNTED } from "../umount/flush.ts";
 import type { SnapshotOptions } from "./options.ts";
 
 /** A path in a mount, or a location that needs none. */
@@ -131,11 +132,11 @@ export function requireLive({ mount }: Target): void {
 
 /** The node recalls only the batches of mounts. This adds the writes to files that are still open on the command's mount. */
 export async function flushMount({ mount }: Target): Promise<void> {
-  if (mount === null) return;
-  try {
-    await using root = await open(mount.mountpoint, "r");
-    await root.sync();
-  } catch (error) {
-    process.stderr.write(`kiseki: warning: ${mount.mountpoint}: sync failed, so its recent writes may be missing: ${messageOf(error)}\n`);
-  }
+  const entry = mount === null ? null : mountAt(mount.mountpoint);
+  if (entry === null) return;
+  const failure = await flushOrReportLoss(entry).then(
+    (ended) => (ended === null ? null : `${entry.mountpoint}: ${ended}`),
+    (error: unknown) => messageOf(error).split(STAYS_MOUNTED)[0],
+  );
+  if (failure !== null) process.stderr.write(`kiseki: warning: recent writes may be missing: ${failure}\n`);
 }
