@@ -4,6 +4,8 @@
  * memory.
  *
  * The table grows by a page at a time (linear hashing: a new page starts as a copy of the one that it is split from).
+ *
+ * It uses only the first 20 bytes of an id. In a tenant with grants, the others are no hash (common/protocol/model/chunk-ids.ts).
  */
 
 /** Levels are counted modulo this. */
@@ -87,12 +89,12 @@ export class GhostTable {
 }
 
 function bucketOf(id: Uint8Array): number {
-  return (((id[20] as number) | ((id[21] as number) << 8)) % PAGE_BUCKETS) * WAYS;
+  return (((id[12] as number) | ((id[13] as number) << 8)) % PAGE_BUCKETS) * WAYS;
 }
 
 /** The bits of an id that a cell stores. They are never 0, which marks an empty cell. */
 function tagOf(id: Uint8Array): number {
-  return (id[24] as number) | ((id[25] as number) << 8) || 1;
+  return (id[14] as number) | ((id[15] as number) << 8) || 1;
 }
 
 function find(page: Int32Array, id: Uint8Array): number {

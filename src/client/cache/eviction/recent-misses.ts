@@ -1,6 +1,6 @@
 /**
  * Recently missed chunks. A reader fetches a chunk in several requests, which all miss unless it is inserted. Misses that add up to the
- * whole chunk count as one use, and share one admission decision.
+ * whole chunk count as one use, and share one admission decision. Like the ghost table, it uses only the first 20 bytes of an id.
  */
 
 /** About the number of chunks that are read concurrently. */
@@ -44,10 +44,10 @@ export class RecentMisses {
   }
 
   #slot(id: Uint8Array): RecentMiss {
-    return this.#slots[id[28] as number] as RecentMiss;
+    return this.#slots[id[7] as number] as RecentMiss;
   }
 }
 
 function tagOf(id: Uint8Array): number {
-  return ((id[24] as number) | ((id[25] as number) << 8) | ((id[26] as number) << 16) | ((id[27] as number) << 24)) >>> 0 || 1;
+  return ((id[8] as number) | ((id[9] as number) << 8) | ((id[10] as number) << 16) | ((id[11] as number) << 24)) >>> 0 || 1;
 }

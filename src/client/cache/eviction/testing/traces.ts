@@ -3,6 +3,7 @@
  * cache's capacity is a number of chunks.
  */
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { markedChunkId } from "#common/protocol/model/chunk-ids.ts";
 import { ChunkIndex } from "../../index/chunk-index.ts";
 import { Eviction } from "../eviction.ts";
 
@@ -132,11 +133,11 @@ export function traces(capacity: number): Trace[] {
 }
 
 const idBytes = new Map<number, Uint8Array>();
-/** A pseudorandom chunk id, like a real HMAC. */
+/** A chunk id as a tenant with grants has it. Only its start is pseudorandom, which is the harder case for a hash table. */
 export function idOf(chunk: number): Uint8Array {
   let id = idBytes.get(chunk);
   if (id === undefined) {
-    id = new Uint8Array(new Bun.CryptoHasher("sha256").update(String(chunk)).digest());
+    id = markedChunkId(new Bun.CryptoHasher("sha256").update(String(chunk)).digest(), "default");
     idBytes.set(chunk, id);
   }
   return id;
