@@ -10,7 +10,7 @@ export function registerStatus(program: Command): void {
     connects: true,
   })
     .description(
-      "Show the health of mounts and storage nodes. By default, shows your mounts, staging daemons and nodes on this machine (as root, those of all users). Exits with 1 if any has a problem.",
+      "Show the health of mounts and storage nodes. By default, shows your mounts, staging daemons and nodes on this machine (as root, those of all users). A mount is degraded if it works without a part that has failed. Exits with 1 if any has a problem.",
     )
     .argument("[mountpoint]")
     // KISEKI_DATA_ADDR is ignored here: it is set for mounts.

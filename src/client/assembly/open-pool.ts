@@ -18,6 +18,7 @@ import { pollUntil } from "#common/async/poll.ts";
 import { codeOf } from "#common/code-of.ts";
 import type { ClientConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
+import { beginFallback } from "#common/metrics/fallbacks.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
 import { type EffectivePolicy, nodeCacheLimitBytes } from "#common/protocol/model/policy.ts";
 import { scrubInBackground } from "./background-scrub.ts";
@@ -67,12 +68,14 @@ export async function openPool(job: PoolJob, user: PoolUser, former: FormerClien
     if (isOptional && error instanceof CacheDirectoryError) {
       const warning = `this mount has no disk cache: ${error.message}`;
       job.log.warn({}, warning);
+      beginFallback("disk_cache", warning);
       warnAtStartup(error.cause === undefined ? warning : `${warning}; choose another with --cache-dir`);
       return null;
     }
     if (former === null || former.alive !== null) throw error;
     // Applications are using the mount, so its restart must not fail because of its cache.
     job.log.error({ err: error }, "cannot reopen the disk cache: it stays disabled until a remount");
+    beginFallback("disk_cache", "this mount has no disk cache, because it could not reopen it: see the log, and mount again");
     return null;
   }
 }
@@ -121,7 +124,9 @@ async function openNewPool(
     if (id !== null || !(error instanceof Error && "errno" in error)) throw error;
     // A full or failing disk. The cache is only an optimization.
     log.warn({ err: error }, `${config.cacheDir}: cannot create a disk cache here; continuing without one`);
-    warnAtStartup(`this mount has no disk cache: cannot write to ${config.cacheDir} (${codeOf(error)}); choose another with --cache-dir`);
+    const warning = `this mount has no disk cache: cannot write to ${config.cacheDir} (${codeOf(error)}); choose another with --cache-dir`;
+    warnAtStartup(warning);
+    beginFallback("disk_cache", warning);
     return null;
   }
 }

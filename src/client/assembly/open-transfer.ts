@@ -34,7 +34,7 @@ export async function openTransfer(
     node: { ...link, knownStore: node.knownStore, rdma },
     keys: exported,
     present: (id, receipt, timeoutMs) => receipts.present({ id, receipt }, timeoutMs),
-    onWarning: (message) => log.warn({}, message),
+    log: (message, level) => log[level ?? "warn"]({}, message),
   });
   wipeMaterial(exported);
   const servers = new ServerList(node, transfer, link.addrs);

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { z } from "zod";
 import { formatSize } from "#common/config/syntax/units.ts";
 import type { Logger } from "#common/log.ts";
+import { beginFallback } from "#common/metrics/fallbacks.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -76,7 +77,9 @@ export async function openPolicy(client: PolicyNode, subject: PolicySubject, poo
     log.warn({ err: why }, "cannot fetch the cache policy; using the copy stored in the pool");
     return { ...stored, origin: "pool" };
   }
-  log.warn({ err: why }, "cannot fetch the cache policy; using the fallback: organic mode, at most 10 GB, metadata TTL 5 s");
+  const message = "cannot fetch the cache policy; using the fallback: organic mode, at most 10 GB, metadata TTL 5 s";
+  log.warn({ err: why }, message);
+  beginFallback("policy", message);
   return { policy: FALLBACK_POLICY, origin: "fallback" };
 }
 

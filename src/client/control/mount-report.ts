@@ -6,6 +6,7 @@
 import { z } from "zod";
 import { runtimeEntrySchema } from "#common/process/lifecycle/runtime-file.ts";
 import { blockedCallsSchema } from "./blocked-calls.ts";
+import { fallbacksSchema } from "./mount-view.ts";
 
 /** The extended attribute with the report. Every file has it, and none lists it. */
 export const REPORT_XATTR = "system.kiseki.report";
@@ -13,6 +14,8 @@ export const REPORT_XATTR = "system.kiseki.report";
 export const mountReportSchema = blockedCallsSchema.extend({
   problems: z.array(z.string()),
   warnings: z.array(z.string()),
+  /** Each is among the warnings too. */
+  fallbacks: fallbacksSchema,
   /** Why the mount's root fails although a node responds, or null. */
   unserved: z.string().nullable(),
   /** The start of the outage, or null. */

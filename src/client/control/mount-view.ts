@@ -8,6 +8,7 @@
  */
 
 import { z } from "zod";
+import type { FallbackPart } from "#common/metrics/fallbacks.ts";
 import { blockedCallsSchema } from "./blocked-calls.ts";
 import { openEnum } from "./open-enum.ts";
 
@@ -19,6 +20,9 @@ const operationSchema = z.object({
   errors: z.record(z.string(), count),
   bytes: count,
 });
+
+/** What the mount works without, because it has failed: see common/metrics/fallbacks.ts. A mount before 0.9.0 reports none. */
+export const fallbacksSchema = z.array(z.object({ part: openEnum<FallbackPart>(), message: z.string() })).default([]);
 
 export const mountActivitySchema = z.object({
   version: z.string(),
@@ -51,6 +55,9 @@ export const mountActivitySchema = z.object({
     .default({ recovered: 0, discarded: 0, isUnreported: false }),
   /** Why the node does not accept acknowledged changes that the mount still holds; null: it does. */
   stall: z.string().nullable().default(null),
+  fallbacks: fallbacksSchema,
+  /** The number of chunk workers that run. Absent before 0.9.0. */
+  workers: count.optional(),
   inodes: count,
   /** The number of cached inodes that are under a lease. */
   leases: count.default(0),

@@ -1,5 +1,6 @@
 /** The Prometheus metrics of a mount or staging daemon. */
 import { expiredWaits } from "#common/metrics/expired-waits.ts";
+import { FALLBACK_PARTS } from "#common/metrics/fallbacks.ts";
 import { by, PrometheusPage, type Sample } from "#common/metrics/prometheus-page.ts";
 import type { MountActivity } from "./mount-view.ts";
 import type { CacheStats } from "./stats.ts";
@@ -106,7 +107,8 @@ export function prometheusText(stats: CacheStats, activity: MountActivity | null
   return page.text();
 }
 
-function addActivity(page: PrometheusPage, { fuse, node, process, dirty, inodes, openFiles, startedAt }: MountActivity): void {
+function addActivity(page: PrometheusPage, activity: MountActivity): void {
+  const { fuse, node, process, dirty, inodes, openFiles, startedAt, fallbacks } = activity;
   page.process({ ...process, startedAt: Date.parse(startedAt) });
   page.operations("kiseki_fuse_operation", "FUSE requests from the kernel", [[{}, fuse]]);
   page.operations("kiseki_request", "Requests to the storage node, excluding chunk transfers", [[{}, node.operations]]);
@@ -115,6 +117,8 @@ function addActivity(page: PrometheusPage, { fuse, node, process, dirty, inodes,
   ]);
   page.counter("kiseki_requests_repeated_total", "Requests resent after a lost connection.", [[{}, node.repeated]]);
   page.counter("kiseki_expired_waits_total", "Waits for the kernel that a timeout has ended.", by("wait", expiredWaits()));
+  const failed = FALLBACK_PARTS.map((part): Sample => [{ part }, fallbacks.some((fallback) => fallback.part === part) ? 1 : 0]);
+  page.gauge("kiseki_fallback", "1 while the mount works without this part, because it has failed.", failed);
   page.gauge("kiseki_dirty_bytes", "Bytes written by applications and not yet stored on the storage node.", [[{}, dirty.bytes]]);
   page.gauge("kiseki_dirty_files", "Files with dirty bytes.", [[{}, dirty.files]]);
   page.gauge("kiseki_cached_inodes", "Inodes in memory.", [[{}, inodes]]);

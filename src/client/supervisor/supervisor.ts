@@ -6,6 +6,7 @@
 import { pollUntil } from "#common/async/poll.ts";
 import { Ticker } from "#common/async/ticker.ts";
 import type { Logger } from "#common/log.ts";
+import { beginFallback } from "#common/metrics/fallbacks.ts";
 import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
@@ -77,7 +78,9 @@ export class Supervisor {
       void child.exited.then(() => this.#died());
       onSupervisor(child.pid);
     } catch (error) {
-      this.#log.warn({ err: error }, "this mount has no supervisor: if its process dies, applications that use it fail");
+      const message = "this mount has no supervisor: if its process dies, applications that use it fail";
+      this.#log.warn({ err: error }, message);
+      beginFallback("supervisor", `${message}; see the log, and run kiseki mount --replace`);
     }
   }
 

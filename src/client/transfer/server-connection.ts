@@ -8,6 +8,7 @@ import type { CheckedSink } from "./chunk-node.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import type { RdmaSettings, ThreadFabric } from "./thread-fabric.ts";
 import type { TransferCounts } from "./transfer-counts.ts";
+import type { TransferLog } from "./transfer-log.ts";
 
 /** How a thread reaches the storage nodes: plain data, for structured clone. */
 export type NodeSettings = Pick<
@@ -27,7 +28,7 @@ export interface ThreadContext {
   readonly counts: TransferCounts;
   readonly fabric: ThreadFabric | null;
   /** Logs a failed first connection to the owner. */
-  readonly log: (message: string) => void;
+  readonly log: TransferLog;
 }
 
 /** A chunk waits this long for the connection to its server. It covers one lost SYN, which Linux repeats after a second. */

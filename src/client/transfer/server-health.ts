@@ -5,6 +5,7 @@
  * After three servers have failed in a row, as behind a firewall, no chunk waits for a server that the mount has never reached.
  */
 import { backoffMs } from "#common/async/backoff.ts";
+import type { TransferLog } from "./transfer-log.ts";
 
 /** The pause before a probe doubles with each failure in a row: of probes, and of transfers after a successful probe. */
 const PAUSE_FIRST_MS = 1_000;
@@ -44,7 +45,7 @@ export interface ServerHealthOptions {
   readonly probe: (address: string, signal: AbortSignal) => Promise<boolean>;
   /** Ends every thread's connection to the server, so that its transfers go elsewhere at once. */
   readonly drop: (address: string) => void;
-  readonly log: (message: string) => void;
+  readonly log: TransferLog;
 }
 
 export class ServerHealth {
@@ -63,6 +64,11 @@ export class ServerHealth {
   /** A transfer that takes this long is not slow, compared with the latest ones. The mount's own link may be the cause. */
   get expectedMs(): number {
     return 2 * this.#usualMs;
+  }
+
+  /** The addresses of the servers that are skipped until they respond. */
+  get skipped(): string[] {
+    return Array.from(this.#skipped, ({ address }) => address);
   }
 
   /** The longest that a transfer may take at this server. */
@@ -141,10 +147,11 @@ export class ServerHealth {
   }
 
   /** Logs a line about a server, unless too many were logged within a minute. */
-  log(message: string): void {
+  log(message: string, level?: "info"): void {
     const nowMs = performance.now();
     if (nowMs >= this.#logWindowEndMs) [this.#logWindowEndMs, this.#loggedLines] = [nowMs + LOG_WINDOW_MS, 0];
-    if (++this.#loggedLines < LOG_LINES_MAX) this.#options.log(message);
-    else if (this.#loggedLines === LOG_LINES_MAX) this.#options.log(`${message}; further skipped servers are not logged for a minute`);
+    if (++this.#loggedLines < LOG_LINES_MAX) this.#options.log(message, level);
+    else if (this.#loggedLines === LOG_LINES_MAX)
+      this.#options.log(`${message}; further skipped servers are not logged for a minute`, level);
   }
 }

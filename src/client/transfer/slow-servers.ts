@@ -4,6 +4,7 @@
  * A server is compared only with its peers, so a slow store or link blames nobody. A probe cannot show a recovery, because a slow server
  * accepts connections promptly. So an avoided server gets a single transfer after each pause, and its share again if that one is normal.
  */
+import type { TransferLog } from "./transfer-log.ts";
 
 /** Each kind is judged by itself: their times differ, and a server with a warm cache or a narrow link is slow for only some. */
 export const TRANSFER_KINDS = {
@@ -50,9 +51,9 @@ class Speed {
 
 export class SlowServers {
   readonly #speeds = new Map<string, Partial<Record<TransferKind, Speed>>>();
-  readonly #log: (message: string) => void;
+  readonly #log: TransferLog;
 
-  constructor(log: (message: string) => void) {
+  constructor(log: TransferLog) {
     this.#log = log;
   }
 
@@ -81,7 +82,7 @@ export class SlowServers {
     if (ms <= SLOW_FACTOR * peersMs) {
       speed.pauseMs = 0;
       if (++speed.normalInRow < NORMAL_IN_ROW_MIN) return;
-      if (speed.strikes >= STRIKES_MAX) this.#log(`chunk server ${address} has its share of ${kind} again`);
+      if (speed.strikes >= STRIKES_MAX) this.#log(`chunk server ${address} has its share of ${kind} again`, "info");
       speed.strikes = 0;
       return;
     }

@@ -17,6 +17,7 @@ import { type MemoryRegion, PinningError, type TargetEndpoint, type TargetLink }
 import { candidatesOf, type FabricCandidate, type FabricChoice, type LocalPorts, offeredPairs } from "./fabric-candidates.ts";
 import { SlotMemory } from "./slot-memory.ts";
 import { TransferCounts } from "./transfer-counts.ts";
+import type { TransferLog } from "./transfer-log.ts";
 
 /** A transfer waits this long for a slot, which covers the slowest request to a healthy object store. */
 const SLOT_WAIT_MS = 2_000;
@@ -72,7 +73,7 @@ export interface FabricLink {
 export class ThreadFabric {
   readonly settings: RdmaSettings;
   readonly counts: TransferCounts;
-  readonly #log: (message: string) => void;
+  readonly #log: TransferLog;
   readonly #libraries: FabricLibraries;
   readonly #pump: FabricPump;
   readonly #ports = new Set<Port>();
@@ -82,9 +83,11 @@ export class ThreadFabric {
   readonly #places = new Map<string, { readonly atMs: number; readonly places: ReturnType<LocalPorts["places"]> }>();
   /** The last line about each server. */
   readonly #logged = new Map<string | null, string>();
+  /** The servers whose paths use TLS, because their fabrics have failed. */
+  readonly #failed = new Set<string | null>();
 
   /** @param loopFd see FabricPump */
-  constructor(settings: RdmaSettings, loopFd: number | null, log: (message: string) => void, counts = new TransferCounts()) {
+  constructor(settings: RdmaSettings, loopFd: number | null, log: TransferLog, counts = new TransferCounts()) {
     this.settings = settings;
     this.counts = counts;
     this.#log = log;
@@ -249,11 +252,12 @@ export class ThreadFabric {
   opened({ port }: FabricLink, server: string | null): void {
     this.#openPaths++;
     this.counts.isOpen = true;
+    this.forgetFailure(server);
     this.counts.provider = port.provider.name;
     const line = `bodies go over the fabric ${port.provider.name} (${port.endpoint.device.domain})`;
     // One line stands for all servers that never had a problem.
     if (!this.#logged.has(server) && this.#logged.values().some((other) => other === line)) return;
-    this.report(server, line);
+    this.report(server, line, "info");
   }
 
   /** A path that had opened has closed. */
@@ -261,9 +265,22 @@ export class ThreadFabric {
     this.counts.isOpen = --this.#openPaths > 0;
   }
 
+  /** Records and logs that the path to a server uses TLS, because no fabric works. */
+  fallBack(server: string | null, line: string): void {
+    this.#failed.add(server);
+    this.counts.hasFailedPath = true;
+    this.report(server, line);
+  }
+
+  /** Call it when the path to a server has opened, or its connection has ended. */
+  forgetFailure(server: string | null): void {
+    this.#failed.delete(server);
+    this.counts.hasFailedPath = this.#failed.size > 0;
+  }
+
   /** Logs a line about a chunk server, or the owner (null), unless it repeats the last one. */
-  report(server: string | null, line: string): void {
-    if (this.#logged.get(server) !== line) this.#log(server === null ? line : `chunk server ${server}: ${line}`);
+  report(server: string | null, line: string, level?: "info"): void {
+    if (this.#logged.get(server) !== line) this.#log(server === null ? line : `chunk server ${server}: ${line}`, level);
     this.#logged.set(server, line);
   }
 

@@ -5,6 +5,8 @@ const FIELDS = ["fabricTransfers", "fabricBytes", "fallbacks", "tlsTransfers", "
 type Field = (typeof FIELDS)[number];
 /** The index of the value after the counters, which is the position of the provider in FABRIC_PROVIDERS, plus one. */
 const PROVIDER_AT = FIELDS.length;
+/** The index of the last value, which is 1 while a path uses TLS because its fabric has failed. */
+const FAILED_PATH_AT = PROVIDER_AT + 1;
 
 /**
  * The totals of the counters. fallbacks: fabric transfers repeated over TLS. otherNodes: transfers served by a chunk server other than the
@@ -16,7 +18,7 @@ export class TransferCounts {
   readonly memory: SharedArrayBuffer;
   readonly #values: Float64Array;
 
-  constructor(memory = new SharedArrayBuffer((PROVIDER_AT + 1) * Float64Array.BYTES_PER_ELEMENT)) {
+  constructor(memory = new SharedArrayBuffer((FAILED_PATH_AT + 1) * Float64Array.BYTES_PER_ELEMENT)) {
     this.memory = memory;
     this.#values = new Float64Array(memory);
   }
@@ -47,6 +49,14 @@ export class TransferCounts {
 
   set isOpen(isOpen: boolean) {
     this.#values[FIELDS.indexOf("openPaths")] = isOpen ? 1 : 0;
+  }
+
+  get hasFailedPath(): boolean {
+    return this.#values[FAILED_PATH_AT] === 1;
+  }
+
+  set hasFailedPath(hasFailedPath: boolean) {
+    this.#values[FAILED_PATH_AT] = hasFailedPath ? 1 : 0;
   }
 
   /** The provider of the thread's newest path. null: it has had none. */

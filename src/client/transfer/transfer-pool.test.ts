@@ -50,7 +50,7 @@ async function start(workers: number, inline: boolean, spawn: () => WorkerLike =
       connectTimeoutMs: TIMEOUT_MS,
       rdma: null,
     },
-    onWarning: (message) => warnings.push(message),
+    log: (message) => warnings.push(message),
     spawn: () => {
       const worker = spawn();
       spawned.push(worker);
@@ -205,11 +205,12 @@ describe("when a Worker dies", () => {
     for (const ref of await Promise.all(puts)) expect(ref.bytes).toBe(3 * BLOCK_BYTES);
     expect(spawned.length).toBe(3);
     expect(pool.workerCount).toBe(2);
+    expect(pool.fallbacks).toEqual([]);
     expect(warnings.length).toBe(1);
     expect((await pool.put(cells, 3 * BLOCK_BYTES, TIMEOUT_MS)).epoch).toBe(1);
   });
 
-  test("repeatedly, it is not restarted, and waiting jobs fail instead of hanging", async () => {
+  test("[FALLBACK-1] repeatedly, it is not restarted but reported, and waiting jobs fail instead of hanging", async () => {
     await start(1, false);
     node.beforePut = () => Bun.sleep(60_000);
     const pending = rejection(pool.put([0, 1, 2], 3 * BLOCK_BYTES, TIMEOUT_MS));
@@ -222,6 +223,7 @@ describe("when a Worker dies", () => {
     await until(() => pool.workerCount === 0);
     expect(((await rejection(pool.put([0], 10, TIMEOUT_MS))) as TransportError).kind).toBe("closed");
     expect(spawned.length).toBe(6);
+    expect(pool.fallbacks).toEqual([{ part: "workers", message: expect.stringContaining("1 of 1 chunk workers have failed") }]);
   });
 });
 

@@ -1,6 +1,7 @@
 /** Keeps a new process of a running mount away from paths that hang. Applications would wait with it. */
 import type { MountConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
+import { beginFallback } from "#common/metrics/fallbacks.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { PathPlaces } from "#common/process/system/path-places.ts";
 import { findHung, HUNG_AFTER_MS } from "./path-check.ts";
@@ -19,9 +20,13 @@ export async function requireResponsivePaths(config: MountConfig): Promise<void>
 /** The settings for a process that recovers a crashed mount. A live upgrade starts from the original options again. */
 export async function withoutHungPaths(config: MountConfig, log: Logger): Promise<MountConfig> {
   const result = { ...config };
-  for (const hung of await hungPaths(config)) {
+  const paths = await hungPaths(config);
+  for (const hung of paths) {
     log.error({}, `${describe(hung)}; the mount continues without it until the next kiseki mount --replace`);
     Object.assign(result, hung.disable());
   }
+  const names = paths.map(({ name, path }) => `${name} (${path})`).join(", ");
+  if (names !== "")
+    beginFallback("paths", `the mount runs without paths that did not respond, until the next kiseki mount --replace: ${names}`);
   return result;
 }

@@ -108,7 +108,7 @@ export class DiskFaults {
 
   onResponsive(): void {
     this.#stall = null;
-    this.#log.warn({ path: this.#path }, "the cache disk responds again");
+    this.#log.info({ path: this.#path }, "the cache disk responds again");
   }
 
   /** The pool was restored after its deletion, which explains the faults so far. */

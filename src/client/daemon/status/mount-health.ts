@@ -21,9 +21,10 @@ export interface MountHealth {
 export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Date.now()): MountHealth {
   const { node, l2 } = cache;
   const problems: string[] = [];
-  const warnings: string[] = [];
+  const warnings = activity.fallbacks.map(({ message }) => message);
   if (!node.connected)
     problems.push(`no storage node since ${node.lostSince ?? "the start"}${node.refusal === null ? "" : `: ${node.refusal}`}`);
+  if (activity.workers === 0) problems.push("no chunk worker runs, so transfers of content fail");
   if (node.lies > 0) problems.push(`the storage node sent ${node.lies} invalid responses: see the log`);
   if (l2 !== null && l2.outOfUse !== null) problems.push(`the disk cache is out of use: ${l2.outOfUse}`);
   if (node.connected && activity.stall !== null)

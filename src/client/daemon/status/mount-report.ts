@@ -39,6 +39,7 @@ export async function reportOf({ opened, allowOther, stats, activity }: Reported
   const [cache, now] = [stats(), activity()];
   return {
     ...healthOf(cache, now),
+    fallbacks: now.fallbacks,
     ...blocked,
     // An outage that the probe has found is among the problems.
     unserved: cache.node.connected ? rootFailure : null,

@@ -11,6 +11,7 @@ import { FileType } from "#client/fs/records/inode-record.ts";
 import type { Volume } from "#client/fs/volume.ts";
 import type { RequestWatch } from "#client/fuse/loop/request-watch.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { activeFallbacks } from "#common/metrics/fallbacks.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { blockedCalls } from "./blocked-calls.ts";
 import { locate, pathsIn } from "./mount-paths.ts";
@@ -90,6 +91,8 @@ function activityOf({ identity, client, filesystem, writer, volumes, watch }: Vi
     dirty: { bytes: writer.buffer.dirtyCells * BLOCK_BYTES, files: writer.dirtyCount },
     losses: filesystem.losses.counts,
     stall: [...volumes.values()].map(({ namespace }) => namespace.shard.batches?.stall).find((stall) => stall != null) ?? null,
+    fallbacks: [...activeFallbacks(), ...client.transfer.fallbacks],
+    workers: client.transfer.workerCount,
     inodes,
     leases,
     openFiles: filesystem.openCount,

@@ -14,6 +14,7 @@
 import { ptr } from "bun:ffi";
 import { pollUntil } from "#common/async/poll.ts";
 import type { Logger } from "#common/log.ts";
+import { beginFallback, endFallback } from "#common/metrics/fallbacks.ts";
 import { FUSE_INTERRUPT, FUSE_READ, fuse_interrupt_in, fuse_read_in } from "#ffi/libfuse3/kernel.ts";
 import type { RequestWatch } from "../loop/request-watch.ts";
 import { Span } from "../loop/session-notes.ts";
@@ -34,6 +35,8 @@ const STARTS_MAX = 5;
 const INTERRUPTS_MAX = 1_024;
 /** A wipe waits this long for the threads to zero their memory. One whose disk hangs does that when the disk responds. */
 const EXIT_WAIT = { everyMs: 2, timeoutMs: 10_000 };
+const WITHOUT_READERS =
+  "the reader threads have failed, so the main thread serves the staged files: see the log, and run kiseki mount --replace";
 
 /** The staged data of a mount, as its session sees it. */
 export interface ReaderSource {
@@ -170,7 +173,12 @@ export class ReaderThreads {
     this.#group?.close();
     this.#group = null;
     const count = source.threadCount;
-    if (this.#isClosed || count === 0 || this.#startCount++ >= STARTS_MAX) return;
+    endFallback("readers");
+    if (this.#isClosed || count === 0) return;
+    if (this.#startCount++ >= STARTS_MAX) {
+      beginFallback("readers", WITHOUT_READERS);
+      return;
+    }
     try {
       this.#group = new ReaderGroup({
         count,
@@ -181,6 +189,7 @@ export class ReaderThreads {
       });
     } catch (err) {
       log.warn({ err }, "cannot start the reader threads; the main thread serves the staged files");
+      beginFallback("readers", WITHOUT_READERS);
     }
   }
 
