@@ -1,4 +1,5 @@
 /** The log: one JSON object a line (pino), on standard error or appended to a file, without secrets. */
+import { appendFileSync } from "node:fs";
 import { type DestinationStream, pino } from "pino";
 import type { LogLevel } from "#common/config/mount-config.ts";
 import { logViolationsTo } from "#common/metrics/invariants.ts";
@@ -17,12 +18,17 @@ export interface Logger {
 const SECRET_FIELDS = ["kek", "key", "dataKey", "passphrase", "password", "secret", "privateKey", "plaintext"];
 const REDACTED_PATHS = SECRET_FIELDS.flatMap((field) => [field, `*.${field}`, `*.*.${field}`]);
 
+/** A file that gets a copy of each warning and error of a mount or node. Tests cannot know where each process has its log. */
+const WARNINGS_FILE = process.env.KISEKI_DEBUG_WARNINGS;
+/** pino's numbers for warn, error and fatal. */
+const WARNING_LINE = /^\{"level":[456]0,/;
+
 /**
  * Creates the process's logger. `file` is created with mode 0600 and appended to, so that logrotate's copytruncate works; null is standard
  * error. Lines are written synchronously, so they survive a crash. If the disk refuses writes, the newest LOG_WAITING_MAX_BYTES are
  * buffered and the process continues.
  */
-export function createLogger(level: LogLevel, file: string | null = null) {
+export function createLogger(level: LogLevel, file: string | null = null, { isOfNode = false } = {}) {
   const destination = pino.destination(
     file === null || file === STANDARD_ERROR
       ? { dest: 2, sync: true, maxLength: LOG_WAITING_MAX_BYTES }
@@ -30,7 +36,7 @@ export function createLogger(level: LogLevel, file: string | null = null) {
   );
   // A full disk: nobody could be told of it.
   destination.on("error", () => {});
-  const logger = loggerFor(level, destination);
+  const logger = loggerFor(level, isOfNode ? copyingWarnings(destination) : destination);
   if (file !== null && file !== STANDARD_ERROR) reopeners.set(logger, () => destination.reopen());
   return logger;
 }
@@ -39,7 +45,7 @@ export function createLogger(level: LogLevel, file: string | null = null) {
 export function createThreadLogger(level: LogLevel, file: string | null): pino.Logger {
   const onDropped = (lines: number): void => logger.warn({ lines }, "log lines were dropped while the log did not respond");
   const thread = new LogThread(file === STANDARD_ERROR ? null : file, LOG_WAITING_MAX_BYTES, onDropped);
-  const logger = loggerFor(level, thread);
+  const logger = loggerFor(level, copyingWarnings(thread));
   reopeners.set(logger, () => thread.reopen());
   return logger;
 }
@@ -51,6 +57,20 @@ function loggerFor(level: LogLevel, destination: DestinationStream): pino.Logger
   );
   logViolationsTo((fields, message) => logger.error(fields, message));
   return logger;
+}
+
+function copyingWarnings(destination: DestinationStream): DestinationStream {
+  if (WARNINGS_FILE === undefined) return destination;
+  return {
+    write(line) {
+      try {
+        if (WARNING_LINE.test(line)) appendFileSync(WARNINGS_FILE, line, { mode: 0o600 });
+      } catch {
+        // The log itself still gets the line.
+      }
+      destination.write(line);
+    },
+  };
 }
 
 /** Lines that wait for a disk that takes none. */

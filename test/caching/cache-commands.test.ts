@@ -7,7 +7,17 @@ import { VERSION } from "#common/version.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanEnvironment, cleanUp, isMounted, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  cleanEnvironment,
+  cleanUp,
+  declareFault,
+  isMounted,
+  KISEKI,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { untilIdle } from "../support/mount/l2.ts";
 
 const MIB = 1 << 20;
@@ -152,6 +162,7 @@ test("a metrics address that is in use fails the mount with one line", async () 
 });
 
 test("a mount whose pool was deleted still reports statistics", async () => {
+  declareFault();
   await using mount = await TestMount.mount(node);
   const { pool } = await statsOf(mount.path);
   rmSync(pool?.path ?? "", { recursive: true });

@@ -5,7 +5,7 @@ import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statSync }
 import { join } from "node:path";
 import { MARKER } from "#client/cache/pool/testing/pool-process.ts";
 import { inspect } from "#client/cache/pool/testing/pool-processes.ts";
-import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
+import { jobArguments, kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { chunkFiles, l2Stats, PLAINTEXT_POOL, untilIdle } from "../support/mount/l2.ts";
@@ -43,7 +43,7 @@ async function cachingMount(cacheDir: string): Promise<string> {
   const others = poolsIn(cacheDir);
   const path = mountpoint();
   const log = join(tempDirectory("log-"), "mount.log");
-  const args = [...(await mountArguments(node)), "--cache-dir", cacheDir, "--log-file", log, ...PLAINTEXT_POOL];
+  const args = [...(await jobArguments(node)), "--cache-dir", cacheDir, "--log-file", log, ...PLAINTEXT_POOL];
   expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
   await runOk("cat", [join(path, "data")]);
   await until(() => poolsIn(cacheDir).some((pool) => !others.includes(pool) && hasMarkerNow(pool)));
@@ -173,7 +173,7 @@ test("a cache_dir that others can write into is refused with a reason", async ()
   mkdirSync(cacheDir);
   chmodSync(cacheDir, 0o770);
   const path = mountpoint();
-  const { status, stderr } = await kiseki(["mount", path, ...(await mountArguments(node)), "--cache-dir", cacheDir]);
+  const { status, stderr } = await kiseki(["mount", path, ...(await jobArguments(node)), "--cache-dir", cacheDir]);
   expect({ status, stderr }).toEqual({
     status: 1,
     stderr: `kiseki: cache_dir ${cacheDir}: others can write into it (mode 0770); use a directory of your own with mode 0700 (-o cache_dir=DIR)\n`,
@@ -193,7 +193,7 @@ test("[HOST-4] a cache_dir is refused inside a kiseki mount, and under a directo
     ],
   ];
   for (const [cacheDir, reason] of refusals) {
-    const { status, stderr } = await kiseki(["mount", mountpoint(), ...(await mountArguments(node)), "--cache-dir", cacheDir]);
+    const { status, stderr } = await kiseki(["mount", mountpoint(), ...(await jobArguments(node)), "--cache-dir", cacheDir]);
     expect({ status, stderr }).toEqual({ status: 1, stderr: `kiseki: cache_dir ${cacheDir}: ${reason}\n` });
   }
   expect(existsSync(join(mount.path, "cache"))).toBe(false);

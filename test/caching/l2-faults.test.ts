@@ -3,11 +3,11 @@
  * faults are real, not mocked.
  */
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { mkdirSync, readFileSync, renameSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import {
   chunkFiles,
   expectSameBytes,
@@ -25,6 +25,7 @@ import {
 import { FailingDisk, smallDisk } from "../support/node/disk.ts";
 
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 /** The file is larger than L1, so no second read is served from L1. */
 const L1 = ["--cache-l1-max", "16M"];

@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
 import { PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { DISCONNECT_SECONDS } from "../support/mount/outage.ts";
@@ -150,6 +150,7 @@ test("[OUTAGE-2] after max_disconnect_seconds without a node the disk cache is w
 });
 
 test.each(POOL_FORMS)("[OUTAGE-3] shredding the tenant wipes the %s pool while applications read", async (tenant, poolArgs) => {
+  declareFault();
   await fill(tenant);
   const mount = await TestMount.mount(node, { tenant, args: poolArgs });
   await fillCache(mount);

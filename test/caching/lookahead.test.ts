@@ -41,7 +41,7 @@ async function untilListed(mount, directory) {
 
 beforeAll(async () => {
   node = await TestNode.start();
-  writer = await TestMount.mount(node);
+  writer = await TestMount.mount(node, { hasTenantKey: true });
   const fill = `import os; os.makedirs("a/b"); [open(f"a/b/{n}", "wb").write(bytes(n)) for n in range(${FILES})]`;
   await runOk("python3", ["-c", fill], { cwd: writer.path });
   await runOk(KISEKI, ["snapshot", "create", writer.path, "v1"]);

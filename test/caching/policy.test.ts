@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { basename, join } from "node:path";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { wholeLines } from "../support/live-files.ts";
 import { cacheStats, untilStats } from "../support/mount/l2.ts";
 import { cacheDirOf, poolsIn, stage } from "../support/mount/staging.ts";
@@ -37,6 +37,7 @@ test("[POLICY-2] a policy change applies to new mounts, and running mounts are u
 });
 
 test("[POLICY-2] mount options are capped by the policy, with one log line for each", async () => {
+  allowWarnings("the cache policy does not allow");
   await setPolicy("allowed_modes=organic,bypass", "max_cache_bytes=1G", "metadata_ttl_ms=5s");
   const asked = "cache_mode=pinned,cache_l2_max=2G,meta_ttl_ms=60000,attr_timeout=7,entry_timeout=1";
   await using mount = await TestMount.mount(node, { args: ["-o", asked] });
@@ -55,6 +56,7 @@ test("[POLICY-2] mount options are capped by the policy, with one log line for e
 });
 
 test("each mount gets the combination of its tenant, namespace and workload levels", async () => {
+  allowWarnings("the cache policy does not allow");
   await node.credentials("u");
   await setPolicy("mode=pinned", "--tenant", "t", "--namespace", "default");
   await setPolicy("mode=bypass", "--tenant", "t", "--namespace", "default", "--workload", "Train-7");
@@ -72,6 +74,7 @@ test("each mount gets the combination of its tenant, namespace and workload leve
 });
 
 test("[POLICY-3] cache_enabled=false: nothing is cached in cache_dir or memory, and files read correctly", async () => {
+  allowWarnings("the cache policy does not allow");
   await setPolicy("cache_enabled=false");
   const cache = join(tempDirectory("no-cache-"), "cache");
   await using mount = await TestMount.mount(node, { args: ["--cache-dir", cache, "-o", "cache_mode=pinned"] });
@@ -100,6 +103,7 @@ test("a pool stores the policy of its mount; every policy allows cache_l2_max=0,
 });
 
 test("[POLICY-4] a mount that adopts a pool without a node obeys the pool's stored policy", async () => {
+  allowWarnings("the cache policy does not allow");
   await using writer = await TestMount.mount(node);
   await runOk("bash", ["-c", "mkdir -p staged && echo here > staged/file"], { cwd: writer.path });
   await setPolicy("max_cache_bytes=3G", "metadata_ttl_ms=2s");
@@ -140,6 +144,7 @@ test("staging_enabled=false: kiseki stage is refused with the reason, and so is 
 });
 
 test("with an unreadable policy mounts work without caching, and the node logs the cause", async () => {
+  allowWarnings("policy.json can't be read");
   await runOk("bash", ["-c", `echo '{' > ${join(node.dataDir, "policy.json")}`]);
   await node.restart();
   await using mount = await TestMount.mount(node);

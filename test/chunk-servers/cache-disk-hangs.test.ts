@@ -1,10 +1,10 @@
 /** A node whose cache disk hangs serves from the store. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
 import { MIB } from "#common/protocol/limits.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, onCleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, onCleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { isMounted } from "../support/mount/test-mount.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { isRunning } from "../support/node/test-node.ts";
@@ -23,6 +23,7 @@ beforeAll(async () => {
   s3 = await TestS3.start();
 }, S3_START_MS);
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 test.concurrent.each([
   ["with", TWO_SERVERS],

@@ -1,5 +1,5 @@
 /** A single node with its own disk and two chunk servers: their work, their reports, and their lives. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, linkSync, readdirSync, readFileSync, readlinkSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { copyFile, readFile } from "node:fs/promises";
@@ -8,7 +8,7 @@ import type { PageData } from "#common/dashboard/page-data.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { until } from "../support/deadline.ts";
 import { freePort, freePortRange } from "../support/free-port.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { isRunning } from "../support/node/test-node.ts";
 import { metric, NO_DISK_CACHE, store, TWO_SERVERS, underLoad } from "./traffic.ts";
@@ -25,6 +25,8 @@ beforeAll(async () => {
   await store(node, "file", content);
 });
 afterAll(cleanUp);
+// Most tests kill or stop a chunk server.
+beforeEach(declareFault);
 
 const untilUp = (index: number) => until(async () => (await metric(http, `chunk_server_up{server="${index}"}`)) === 1);
 const ownCredentials = async () => ["--data-addr", node.addr, "--credentials", await node.credentials("t"), "--json"];

@@ -14,7 +14,7 @@ import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
@@ -131,6 +131,7 @@ test.each([
 ] as const)(
   "%s a sweep deletes chunks between their upload and their commit, the mount gets %s, and nothing is lost",
   async (_, signal) => {
+    declareFault();
     const tenant = signal.toLowerCase();
     await using mount = await TestMount.mount(cluster, { tenant });
     const store = join(dirname(cluster.file), "chunks", tenant);

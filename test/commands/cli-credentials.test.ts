@@ -7,7 +7,7 @@ import { chmodSync, readdirSync, readFileSync, statSync, writeFileSync } from "n
 import { join } from "node:path";
 import { issueTenant } from "#common/pki/certificates.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
-import { cleanUp, isMounted, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, isMounted, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 
 const PASSPHRASE = "correct horse battery staple 4711";
@@ -67,6 +67,7 @@ async function certificate(days: number): Promise<{ cert: string; key: string }>
 }
 
 test("an expired certificate: exit status 4, with the cause", async () => {
+  allowWarnings("expired on");
   // Valid for half an hour; expired half an hour ago.
   const expired = await certificate(-1 / 48);
   await expectRefused(await credentialsWith("expired.json", expired), 4, /expired/);

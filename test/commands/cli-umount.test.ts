@@ -6,7 +6,18 @@ import { join } from "node:path";
 import { readMounts } from "#common/process/system/mountinfo.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanEnvironment,
+  cleanUp,
+  isMounted,
+  KISEKI,
+  onCleanUp,
+  run,
+  runOk,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { mountProcessEnded, mountProcesses } from "../support/mount/mount-processes.ts";
 
 /** With a running node, the process exits as soon as everything is flushed. */
@@ -191,6 +202,7 @@ test("SIGTERM ends a background mount", async () => {
 });
 
 test("SIGTERM with a file open cuts the application off and keeps its writes", async () => {
+  allowWarnings("processes still have files open");
   const path = await mounted();
   const holder = Bun.spawn(["bash", "-c", `exec 3> ${path}/held; echo held >&3; echo; exec sleep 600`], {
     env: cleanEnvironment(),

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 
 let node: TestNode;
 let root: string;
@@ -41,6 +41,7 @@ async function mountWith(words: string): Promise<{ stderr: string; mode: string;
 }
 
 test("a mount needs only its own options; they apply without a policy, and a policy's cap is reported on the terminal", async () => {
+  allowWarnings("the cache policy does not allow");
   const words = "cache_mode=pinned,cache_l2_max=100G,meta_ttl_ms=1m";
   expect(await mountWith(words)).toEqual({ stderr: "", mode: "pinned", diskBytes: 100 * 2 ** 30 });
   await runOk(KISEKI, ["policy", "set", "max_cache_bytes=50G", "--data-dir", node.dataDir]);

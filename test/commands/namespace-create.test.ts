@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { ALICE, mountForUsers, PROJECT_GID, runOkAs } from "../support/posix/users.ts";
 
 afterAll(cleanUp);
@@ -21,6 +21,7 @@ const create = (...args: string[]) => kiseki(["namespace", "create", ...args, ..
 const names = async () => (await runOk(KISEKI, ["namespace", "list", ...asTenant])).trim().split("\n");
 
 test("[PROJECT-1] a project's members write to a new namespace at once, within its quota, and files get its group", async () => {
+  allowWarnings("EDQUOT");
   const owner = `daemon:${PROJECT_GID}`;
   expect(await create("climate", "--owner", owner, "--mode", "2770", "--bytes", "1G", "--inodes", "3", ...ca)).toMatchObject({
     status: 0,
@@ -74,6 +75,7 @@ test("an issuer sets the limits without the CA", async () => {
 });
 
 test("[PROJECT-1] a wrong option or a failed step leaves no namespace", async () => {
+  declareFault();
   const refusals: [string[], number, string][] = [
     [["--owner", "no-such-user"], 2, "knows no user no-such-user"],
     [["--owner", "0:no-such-group"], 2, "knows no group no-such-group"],

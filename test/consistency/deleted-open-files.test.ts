@@ -28,7 +28,7 @@ test("[SHARE-4] a deleted open file survives the deleter's umount, restarts of t
   const pid = findRuntimeEntry(opener.path)?.pid as number;
   process.kill(pid, "SIGKILL");
   await until(() => (findRuntimeEntry(opener.path)?.pid ?? pid) !== pid, "the next mount process");
-  expect(await run(KISEKI, ["fsck", opener.path, "--data"])).toMatchObject({ status: 0 });
+  expect(await run(KISEKI, ["fsck", opener.path, "--data", "--credentials", await node.credentials("t")])).toMatchObject({ status: 0 });
 
   await reader.stdin.end();
   expect(await new Response(reader.stdout).text()).toBe(sum);

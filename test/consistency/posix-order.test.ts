@@ -1,7 +1,7 @@
 /** The order of reads and writes on real mounts, through descriptors that stay open. */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
-import { runOk, TestMount } from "../support/harness.ts";
+import { allowWarnings, declareFault, runOk, TestMount } from "../support/harness.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 
 const SMALL_CACHE = "cache_l1_max=32M";
@@ -219,6 +219,7 @@ test.each([
 ])("[SHARE-3, SHARE-12] mounts race without a stall: %s", (name, rounds) => race(name, rounds, mounts));
 
 test("[SHARE-10] a killed mount process keeps its ranges", async () => {
+  declareFault();
   const lines = await onMounts(py`
     a, b = rw(A), rw(B)
     os.pwrite(b, b"....", 4); os.pwrite(a, b"old!", 0)
@@ -230,6 +231,7 @@ test("[SHARE-10] a killed mount process keeps its ranges", async () => {
 });
 
 test("[SHARE-11, SHARE-12] with consistency=cto the later flush wins, nothing stalls, and the node logs the sharing", async () => {
+  allowWarnings("a mount with close-to-open consistency shares a file");
   const warning = "a mount with close-to-open consistency shares a file";
   expect(lab.node.log()).not.toContain(warning);
   const unordered = [await mountWith(`${SMALL_CACHE},consistency=cto`), await mountWith(`${SMALL_CACHE},consistency=cto`)];
@@ -245,6 +247,7 @@ test("[SHARE-11, SHARE-12] with consistency=cto the later flush wins, nothing st
 });
 
 test("[SHARE-14] a frozen mount's late flush is applied where it replaces nothing, and is otherwise recovered", async () => {
+  declareFault();
   const snippet = py`
     import glob
     a, b, apart_a, apart_b = rw(A), rw(B), rw(A + ".apart"), rw(B + ".apart")

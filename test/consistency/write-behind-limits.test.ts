@@ -4,7 +4,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
 
 let node: TestNode;
@@ -46,6 +46,7 @@ for (const [what, most, bytes] of [
   ["bytes", 100_000_000, 30_000],
 ] as const)
   test(`[BUFFER-4] two mounts fill a limit of ${what}: they batch while far from it, the call that reaches it is refused, and earlier calls are kept`, async () => {
+    allowWarnings("EDQUOT");
     const tenant = `limited-${what}`;
     await limit(tenant, `--${what}`, String(most));
     const mounts = [await TestMount.mount(node, { tenant }), await TestMount.mount(node, { tenant })];

@@ -9,7 +9,18 @@ import { ControlClient } from "#client/control/client.ts";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { Chance, howToRepeat, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
-import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanEnvironment,
+  cleanUp,
+  declareFault,
+  KISEKI,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
 
 /** The sets of processes that are killed together, in rotation. */
@@ -260,6 +271,7 @@ test("[BUFFER-2] fsync of a file makes its name and its ancestors durable; other
 });
 
 test("[BUFFER-6] a mount that was frozen past its leases, while another mount took its names, saves its files and reports the conflict", async () => {
+  declareFault();
   const frozen = await TestMount.mount(node);
   const other = await TestMount.mount(node);
   await python(frozen.path, `os.mkdir("race"); put("race/begin")`);
@@ -299,6 +311,7 @@ test("[BUFFER-6] a mount that was frozen past its leases, while another mount to
 });
 
 test("[BUFFER-5] a frozen mount's late rmdir does not delete a directory in which another mount has created a file", async () => {
+  declareFault();
   const [frozen, other] = [await TestMount.mount(node), await TestMount.mount(node)];
   // If the first mount was faster, the directory is already gone.
   for (let round = 0, outcome = ""; outcome !== "put: ok"; round++) {
@@ -322,6 +335,7 @@ test("[BUFFER-5] a frozen mount's late rmdir does not delete a directory in whic
 });
 
 test("[BUFFER-4] the call that exceeds a tenant's limits is refused, and earlier calls are kept", async () => {
+  allowWarnings("EDQUOT");
   const tenant = "limited";
   await node.credentials(tenant);
   await runOk(KISEKI, ["tenant", "limit", tenant, "--inodes", "50", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
@@ -345,6 +359,7 @@ test("[BUFFER-4] the call that exceeds a tenant's limits is refused, and earlier
 });
 
 test("[BUFFER-4] limits that are set while a mount batches apply at once, and count the batched changes", async () => {
+  allowWarnings("EDQUOT");
   const tenant = "limited-later";
   const mount = await TestMount.mount(node, { tenant });
   await python(mount.path, `os.mkdir("d"); [put(f"d/{i}") for i in range(10)]`);

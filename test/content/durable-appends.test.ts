@@ -67,7 +67,7 @@ test(
       }),
       { numRuns: 40, endOnFailure: true },
     );
-    await runOk(KISEKI, ["fsck", a.path]);
+    await runOk(KISEKI, ["fsck", a.path, "--credentials", await node.credentials("t")]);
   },
   TIMEOUT_MS,
 );

@@ -6,7 +6,7 @@ import { expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { declareFault, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 
@@ -106,6 +106,7 @@ const APPEND = py`
 test(
   "a log with a lost chunk still takes appends, and the rest of it is readable",
   async () => {
+    declareFault();
     await using node = await TestNode.start();
     const first = await TestMount.mount(node);
     expect(await lab.python(first.path, `${APPEND}\nappend(0, 16)`)).toEqual(["size: 655360"]);
@@ -132,6 +133,7 @@ test(
 test(
   "[WRITE-5] if a lost chunk prevents merging pieces, fsync fails with EIO, and the buffered writes are stored once the chunk is back",
   async () => {
+    declareFault();
     await using node = await TestNode.start();
     const write = (first: number, end: number) => py`
       fd = os.open("f", os.O_RDWR | os.O_CREAT, 0o644)

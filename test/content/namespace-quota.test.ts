@@ -1,11 +1,11 @@
 /** Quotas of namespaces: each project reaches its own limit, and no other. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -18,15 +18,17 @@ let asTenant: string[];
 beforeAll(async () => {
   node = await TestNode.start();
   asTenant = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
-  for (const name of ["proj", "other", "few", "old"]) expect((await kiseki(["namespace", "create", name, ...asTenant])).status).toBe(0);
+  for (const name of ["proj", "other", "few"]) expect((await kiseki(["namespace", "create", name, ...asTenant])).status).toBe(0);
   mount = await TestMount.mount(node, { namespace: "proj,other,few" });
 });
 afterAll(cleanUp);
+beforeEach(() => allowWarnings("EDQUOT"));
 
 const at = (path) => join(mount.path, path);
-const limit = (namespace, ...args) =>
-  kiseki(["tenant", "limit", "t", "--namespace", namespace, ...args, "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
-const usedBytes = async (namespace) => JSON.parse((await limit(namespace, "--json")).stdout).used.bytes;
+const limitAt = ({ addr, dataDir }, namespace, ...args) =>
+  kiseki(["tenant", "limit", "t", "--namespace", namespace, ...args, "--data-addr", addr, "--ca", join(dataDir, "pki")]);
+const limit = (namespace, ...args) => limitAt(node, namespace, ...args);
+const usedBytes = async (namespace, at = node) => JSON.parse((await limitAt(at, namespace, "--json")).stdout).used.bytes;
 const dd = (path, mib) => run("dd", ["if=/dev/urandom", `of=${path}`, "bs=1M", `count=${mib}`, "conv=fsync", "status=none"]);
 const df = async (path, fields) =>
   (await runOk("df", ["-B1", `--output=${fields}`, path])).trim().split("\n")[1].trim().split(/ +/).map(Number);
@@ -110,12 +112,14 @@ test("[NODE-8] the create that exceeds a namespace's inodes fails, also after a 
 });
 
 test("[NODE-8] a mount of 49f8500 cannot exceed the limit", async () => {
-  expect((await limit("old", "--bytes", "12M")).status).toBe(0);
-  await using old = await TestMount.mount(node, { namespace: "old", binary: await releaseBinary("49f8500") });
+  await using own = await TestNode.start({ hasNoGrants: true });
+  await runOk(KISEKI, ["namespace", "create", "old", "--data-addr", own.addr, "--credentials", await own.credentials("t")]);
+  expect((await limitAt(own, "old", "--bytes", "12M")).status).toBe(0);
+  await using old = await TestMount.mount(own, { namespace: "old", binary: await releaseBinary("49f8500") });
   expect(await dd(join(old.path, "fits"), 8)).toMatchObject({ status: 0 });
   expect((await dd(join(old.path, "exceeds"), 8)).stderr).toContain("Disk quota exceeded");
   await runOk("rm", [join(old.path, "exceeds")]);
-  expect(await usedBytes("old")).toBeWithin(8 * MIB, 8.1 * MIB);
+  expect(await usedBytes("old", own)).toBeWithin(8 * MIB, 8.1 * MIB);
 });
 
 test("only the CA's or the node's directory changes a limit, and a wrong name changes nothing", async () => {

@@ -1,11 +1,11 @@
 /** Tenant quotas: a writer that reaches one gets an error, existing data stays, deleting frees space, and other tenants are unaffected. */
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { closeSync, fsyncSync, openSync, readdirSync, readFileSync, statSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 
 const MIB = 1024 * 1024;
 
@@ -17,6 +17,7 @@ beforeAll(async () => {
   mount = await TestMount.mount(node);
 });
 afterAll(cleanUp);
+beforeEach(() => allowWarnings("EDQUOT"));
 
 const limitOn = (of: TestNode, ...args: string[]) => run(KISEKI, ["tenant", "limit", "t", "--data-dir", of.dataDir, ...args]);
 const limit = (...args: string[]) => limitOn(node, ...args);

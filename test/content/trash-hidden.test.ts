@@ -20,15 +20,15 @@ afterAll(cleanUp);
 
 test("[TRASH-3] listings and the link count omit .kiseki in live, snapshot and multi-namespace mounts", async () => {
   expect(await sh(mount.path, LOOK)).toBe(SEEN);
-  await runOk(KISEKI, ["snapshot", "create", mount.path, "v1"]);
+  await using all = await TestMount.mount(node, { namespace: "all", hasTenantKey: true });
+  await runOk(KISEKI, ["snapshot", "create", join(all.path, "default"), "v1"]);
   expect(await sh(join(mount.path, ".kiseki/snapshots/v1"), LOOK)).toBe(SEEN);
   await using snapshot = await TestMount.mount(node, { args: ["-o", "snapshot=v1"] });
-  await using all = await TestMount.mount(node, { namespace: "all" });
   for (const path of [snapshot.path, join(all.path, "default")]) expect(await sh(path, `stat -c %h .; ${LOOK}`)).toBe(`3\n${SEEN}`);
 });
 
 test("[TRASH-3] du and staging of the root skip the trash, and fsck checks it", async () => {
-  await using other = await TestMount.mount(node, { args: ["-o", "trash_days=2"] });
+  await using other = await TestMount.mount(node, { args: ["-o", "trash_days=2"], hasTenantKey: true });
   const json = async (words: string): Promise<unknown> => JSON.parse((await sh(other.path, `kiseki ${words} --json | tail -1`)).trim());
   expect(await json("du .")).toMatchObject({ files: 1 });
   expect(await json("warmup .")).toMatchObject({ files: 1, bytes: 2 });

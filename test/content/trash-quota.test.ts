@@ -1,8 +1,8 @@
 /** The trash in a namespace that is at its quota. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, runOk, type TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, runOk, type TestMount, TestNode } from "../support/harness.ts";
 import { wholeLines } from "../support/live-files.ts";
 import { ALICE, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 
@@ -13,6 +13,7 @@ beforeAll(async () => {
   node = await TestNode.start();
 });
 afterAll(cleanUp);
+beforeEach(() => allowWarnings("EDQUOT"));
 
 const limit = (namespace: string, ...args: string[]): Promise<string> =>
   runOk(KISEKI, ["tenant", "limit", "t", "--namespace", namespace, ...args, "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
@@ -58,10 +59,13 @@ test("[TRASH-1, TRASH-9] a tree is deleted and restored, also in parts, without 
   await as("kiseki trash restore tree/a/b; kiseki trash restore tree/a/link; kiseki trash restore tree/c");
   expect([await as(describe), await as("cat tree/a/f"), await as(versions)]).toEqual([before, "new\n", oldest]);
   // Only the inode of the long name was freed.
-  expect(JSON.parse(await runOk(KISEKI, ["fsck", mount.path, "--json"]))).toMatchObject({ inodes: 99 });
+  expect(JSON.parse(await runOk(KISEKI, ["fsck", mount.path, "--json", "--credentials", await node.credentials("t")]))).toMatchObject({
+    inodes: 99,
+  });
 });
 
 test("[TRASH-6] a file for which the quota leaves no trash directory is deleted, and logged without its name", async () => {
+  allowWarnings("deleted without an entry in the trash");
   await using mount = await limitedMount("few", "--inodes", "2");
   const ino = Number(await runOkAs(ALICE, mount.path, "echo x > secret; stat -c %i secret; rm secret"));
   const logged = (): string[] => wholeLines(mount.log()).filter((line) => line.includes("deleted without an entry in the trash"));

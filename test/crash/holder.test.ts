@@ -4,7 +4,7 @@ import { chownSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, Dialog, declareFault, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { failureText } from "../support/usage.ts";
@@ -18,6 +18,7 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 test("[HOLDER-1, HOLDER-2, HOLDER-3] any process can hold a mount, and resume it after both of its processes were killed", async () => {
+  declareFault();
   const socket = join(tempDirectory("holder-"), "socket");
   const holder = new Dialog("python3", [join(import.meta.dir, "holder.py"), socket]);
   const ask = (command: string): Promise<string | null> => {

@@ -1,11 +1,11 @@
 /** Each path that a mount uses, first inside the mount and then on a filesystem that hangs, through a crash, an upgrade and a rotation. */
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { copyFileSync, existsSync, mkdirSync, readFileSync, readlinkSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
+import { jobArguments, kiseki, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { IS_LONG, longTest } from "../support/long.ts";
 import { mountProcesses, supervisorProcesses } from "../support/mount/mount-processes.ts";
 import { smallDisk } from "../support/node/disk.ts";
@@ -19,9 +19,10 @@ let credentials: string;
 
 beforeAll(async () => {
   node = await TestNode.start();
-  credentials = await node.credentials("t");
+  credentials = await node.jobCredentials();
 });
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 const newLog = (): string => join(tempDirectory("log-"), "mount.log");
 const untilLogged = (log: string, text: string) => until(async () => (await run("grep", ["-qF", text, log])).status === 0, text);
@@ -104,7 +105,7 @@ describe("inside the mount", () => {
 
   test("[CRASH-5] the mount does not look for the directory in which its binary was built", async () => {
     const [path, trace] = [mountpoint(), newLog()];
-    const args = ["mount", path, ...(await mountArguments(node)), "--log-file", newLog(), ...ownCacheArguments()];
+    const args = ["mount", path, ...(await jobArguments(node)), "--log-file", newLog(), ...ownCacheArguments()];
     await runOk("strace", ["-e", "trace=%file", "-o", trace, KISEKI, ...args], { cwd: "/" });
     expect(readFileSync(trace, "utf8")).toContain(path);
     expect(readFileSync(trace, "utf8")).not.toContain(join(import.meta.dir, "../../src"));
@@ -172,7 +173,7 @@ describe("on a filesystem that hangs", () => {
     writeFileSync(token, "0123456789abcdef0123456789abcdef", { mode: 0o600 });
     const page = `http=127.0.0.1:${await freePort()},http_token_file=${token}`;
     const options = `cache_dir=${disk.directory}/cache,pid_file=${pidFile},holder=${home.directory}/holder,${page}`;
-    await runOk(KISEKI, ["mount", path, ...(await mountArguments(node)), "--log-file", log, "-o", options]);
+    await runOk(KISEKI, ["mount", path, ...(await jobArguments(node)), "--log-file", log, "-o", options]);
     const freeze = (): DisposableStack => {
       const frozen = new DisposableStack();
       for (const filesystem of [disk, home]) frozen.use(filesystem.freeze());
@@ -215,7 +216,7 @@ describe("on a filesystem that hangs", () => {
   longTest("[CRASH-6] a recovery goes without the runtime directory", async () => {
     const [path, log, { directory, freeze }] = [mountpoint(), newLog(), await frozenDisk()];
     mkdirSync("/run/kiseki", { recursive: true, mode: 0o700 });
-    const args = ["mount", path, ...(await mountArguments(node)), "--log-file", log, ...ownCacheArguments()];
+    const args = ["mount", path, ...(await jobArguments(node)), "--log-file", log, ...ownCacheArguments()];
     await runOk("unshare", ["--mount", "sh", "-ec", 'mount --bind "$0" /run/kiseki; exec "$@"', directory, KISEKI, ...args]);
     const supervisor = await onlyOne(() => supervisorProcesses(path));
     {

@@ -7,7 +7,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { startTicksOf } from "#common/process/system/start-ticks.ts";
-import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
+import { jobArguments, kiseki, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 
@@ -82,7 +82,7 @@ async function mount(): Promise<string> {
   const abort = () => void Bun.spawnSync(["umount", "--internal-only", "--force", "--lazy", path], { stderr: "ignore" });
   onCleanUp({ end: abort, endNow: abort });
   const options = ["--cache-mode", "bypass", "--log-file", join(tempDirectory("log-"), "mount.log"), ...ownCacheArguments()];
-  expect(await kiseki(["mount", path, ...(await mountArguments(node)), ...options])).toMatchObject({ status: 0 });
+  expect(await kiseki(["mount", path, ...(await jobArguments(node)), ...options])).toMatchObject({ status: 0 });
   return path;
 }
 

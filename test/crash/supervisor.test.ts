@@ -1,13 +1,24 @@
 /** kill -9 of a mount's process: the supervisor starts another one, and applications notice only a pause. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { SEED } from "../random/settings.ts";
-import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
+import { jobArguments, kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanEnvironment, cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  cleanEnvironment,
+  cleanUp,
+  declareFault,
+  isMounted,
+  KISEKI,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 
@@ -21,6 +32,8 @@ beforeAll(async () => {
     await runOk(KISEKI, ["namespace", "create", name, ...(await mountArguments(node))]);
 });
 afterAll(cleanUp);
+// Each test kills a process of its mount.
+beforeEach(declareFault);
 
 async function pidOf(path: string): Promise<number> {
   return JSON.parse(await runOk(KISEKI, ["cache", "stats", path, "--json"])).pid;
@@ -43,7 +56,8 @@ async function kill(path: string): Promise<void> {
 
 async function mountKept(...more: string[]): Promise<string> {
   const path = mountpoint();
-  const args = [...(await mountArguments(node)), "--log-file", join(tempDirectory("log-"), "mount.log"), ...more];
+  const namespace = more[0] === "--namespace" ? more[1] : undefined;
+  const args = [...(await jobArguments(node, namespace)), "--log-file", join(tempDirectory("log-"), "mount.log"), ...more];
   if (!more.includes("--cache-dir")) args.push(...ownCacheArguments());
   expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
   return path;
@@ -211,7 +225,7 @@ test("[CRASH-2] a staged file that is open by passthrough stays readable, and ca
 test("[CRASH-4] a foreground mount's first process stays while others serve the mount, and ends it on a signal", async () => {
   const path = mountpoint();
   const args = [
-    ...(await mountArguments(node)),
+    ...(await jobArguments(node)),
     "--log-file",
     join(tempDirectory("log-"), "mount.log"),
     "--foreground",
@@ -232,7 +246,7 @@ test("[CRASH-4] a foreground mount's first process stays while others serve the 
 });
 
 test("a signal ends a foreground mount, even while its first process is becoming the supervisor", async () => {
-  const args = [...(await mountArguments(node)), "--foreground"];
+  const args = [...(await jobArguments(node)), "--foreground"];
   for (let delayMs = 50; delayMs < 200; delayMs += 25) {
     const path = mountpoint();
     const child = Bun.spawn([KISEKI, "mount", path, ...args], { env: cleanEnvironment(), stdio: ["ignore", "ignore", "ignore"] });
@@ -346,7 +360,7 @@ test("[CRASH-4] the mount recovers although its binary was replaced and its log 
   const [path, directory] = [mountpoint(), tempDirectory("update-")];
   const [program, log, cache] = ["kiseki", "log", "cache"].map((name) => join(directory, name)) as [string, string, string];
   copyFileSync(KISEKI, program);
-  await runOk(program, ["mount", path, ...(await mountArguments(node)), "--log-file", join(log, "mount.log"), "--cache-dir", cache]);
+  await runOk(program, ["mount", path, ...(await jobArguments(node)), "--log-file", join(log, "mount.log"), "--cache-dir", cache]);
   await runOk("bash", ["-c", "echo there > update"], { cwd: path });
   for (const gone of [program, log, cache]) {
     rmSync(gone, { recursive: true });

@@ -1,12 +1,12 @@
 /** The node plugin with the real controller: grants and events. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { AccessMode } from "#csi/grpc/csi_pb.ts";
 import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, runOk, TestNode } from "../support/harness.ts";
+import { cleanUp, declareFault, runOk, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { issueGrantFile, revokeAt } from "../support/node/grants.ts";
 import { Locker } from "../support/posix/locker.ts";
@@ -29,6 +29,8 @@ beforeAll(async () => {
   await machine.startPlugin();
 });
 afterAll(cleanUp);
+// These tests revoke the grants of running mounts.
+beforeEach(declareFault);
 
 /** A volume, its claim and a pod on the machine, all called `name`. */
 function usedVolume(name: string, options: VolumeOptions = {}): TestVolume {

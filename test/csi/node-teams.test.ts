@@ -1,11 +1,11 @@
 /** The node plugin on a machine that teams share: whose mount a pod gets, and how much it may take. */
-import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "bun:test";
 import { ControlClient } from "#client/control/client.ts";
 import { runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { Code } from "#csi/grpc/status.ts";
-import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { issueGrantFile, revokeAt } from "../support/node/grants.ts";
 import { ROOT, runAs, runOkAs } from "../support/posix/users.ts";
@@ -32,6 +32,8 @@ beforeAll(async () => {
 });
 afterEach(() => expect({ mounts: machine.mounts(), files: machine.stateFiles() }).toEqual({ mounts: [], files: [] }));
 afterAll(cleanUp);
+// These tests revoke the grants of running mounts.
+beforeEach(() => allowWarnings("the certificate was revoked", "the storage node refuses the grant"));
 
 test("[POD-10] a second PersistentVolume with the same handle has only its own grant, directory and options", async () => {
   const first = await machine.volume("default", { grantFile, name: "a" }).stage();

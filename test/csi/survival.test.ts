@@ -1,9 +1,9 @@
 /** Mounts survive the node plugin's container. survival.long.test.ts has rarer orders of events. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, declareFault, TestMount, TestNode } from "../support/harness.ts";
 import { Application, type Container, heldBy, Machine } from "./survival-site.ts";
 
 let machine: Machine;
@@ -21,6 +21,7 @@ beforeAll(async () => {
   application = await Application.start(machine.outside(staged), "f", await TestMount.mount(node));
 });
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 test("the plugin registers itself, and the holder has the mount", async () => {
   const endpoint = join(machine.kubelet, "plugins/kiseki.csi/csi.sock");

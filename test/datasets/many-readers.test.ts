@@ -5,7 +5,7 @@ import { closeSync, constants, openSync, readdirSync, readFileSync } from "node:
 import { join } from "node:path";
 import { maxOf } from "#common/arrays.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { DROP_KERNEL_CACHE, dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { MIB, POOL_FORMS } from "../support/mount/l2.ts";
@@ -59,7 +59,7 @@ beforeAll(async () => {
     for name in shrunk grown patched; do cp whole/p01 parts/$name; done
     for name in large holey appended overwritten; do head -c 1524289 /dev/urandom > parts/$name; done`,
   );
-  const live = await TestMount.mount(node);
+  const live = await TestMount.mount(node, { hasTenantKey: true });
   await sh(
     live.path,
     `cp -r ${original}/* .; mkdir -p kinds/directory; cd kinds; mkfifo fifo; mknod device c 1 3; ln -s nowhere link; ln ../whole/1 hard
@@ -157,6 +157,7 @@ test("a lone stream keeps its prefetching, small random reads keep L1, and sever
 });
 
 test("[CACHE-5, STAGE-4] corrupt, truncated and deleted staged data comes from the node, and is counted", async () => {
+  declareFault();
   await using mount = await mountStaged("/whole");
   const files = filesOf(mount);
   const [truncated, deleted] = readdirSync(files).filter((name) => !name.endsWith(".pack"));
@@ -171,6 +172,7 @@ test("[CACHE-5, STAGE-4] corrupt, truncated and deleted staged data comes from t
 });
 
 test("[STAGE-11] a reader thread that dies is replaced, and a pool without O_DIRECT is read through the page cache", async () => {
+  allowWarnings("a reader thread has failed");
   await using mount = await mountStaged("/whole");
   await whileServing(mount, async () => {
     await using _fault = inject(readersOf(mount).keys().take(1), "read:error=EIO");
@@ -189,6 +191,7 @@ test("[STAGE-11] a reader thread that dies is replaced, and a pool without O_DIR
 });
 
 test("[STAGE-11, CACHE-10] the request of a reader thread whose disk hangs is served by the node, and umount returns", async () => {
+  declareFault();
   await using mount = await mountStaged();
   const inode = (await sh(mount.path, "stat -c %i streams/s05")).trim();
   const [image = ""] = new Bun.Glob(`${inode}-*`).scanSync({ cwd: filesOf(mount), absolute: true });
@@ -225,6 +228,7 @@ async function crash(mount: TestMount): Promise<void> {
 }
 
 test("[CRASH-1] applications notice no live upgrade, wipe or crash, with reader threads and without", async () => {
+  declareFault();
   await using mount = await mountStaged("/whole");
   const readCount = async (): Promise<number> => (await activityOf(mount.path).catch(() => null))?.fuse.read?.latency.count ?? 0;
   const replace = () => runOk(KISEKI, ["mount", "--replace", mount.path]);
@@ -247,6 +251,7 @@ test("[CRASH-1] applications notice no live upgrade, wipe or crash, with reader 
 });
 
 test("[CRASH-1] without FUSE_NOTIFY_RESEND, no call hangs that a reader thread had taken, long after the main thread's last", async () => {
+  declareFault();
   await using mount = await mountStaged("/whole", [], OLD_KERNEL);
   const disturb = async (): Promise<void> => {
     await until(async () => ((await activityOf(mount.path)).fuse.read?.latency.count ?? 0) > 5_000, "many requests");
@@ -259,7 +264,7 @@ test("[CRASH-1] without FUSE_NOTIFY_RESEND, no call hangs that a reader thread h
 longTest(
   "[STAGE-11] the memory of eight reader threads stays level over a million reads",
   async () => {
-    await using live = await TestMount.mount(node);
+    await using live = await TestMount.mount(node, { hasTenantKey: true });
     await sh(
       live.path,
       "mkdir many; for size in 6000 40000; do head -c $((size * 10000)) /dev/urandom | split -d -a 4 -b $size - many/$size-; done",

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, Dialog, declareFault, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
@@ -223,6 +223,7 @@ test("[PASS-4] a released file stays on the disk until its last mapping or descr
 });
 
 test("[PASS-1, PASS-4] readers keep their snapshot when the client is killed or terminated, and scrub waits for them", async () => {
+  declareFault();
   for (const signal of ["SIGKILL", "SIGTERM"] as const) {
     await using set = await staged(PLAINTEXT_POOL);
     const cacheDir = cacheDirOf(set.mount);
@@ -246,6 +247,7 @@ test("[PASS-1, PASS-4] readers keep their snapshot when the client is killed or 
 });
 
 test("[PASS-4, OUTAGE-6] a scrub in a sandbox's mount namespace detaches a dead mount from the host, and wipes its staged files", async () => {
+  declareFault();
   await using set = await staged(PLAINTEXT_POOL);
   const cacheDir = cacheDirOf(set.mount);
   const program = new Program();
@@ -290,6 +292,7 @@ test.each([
   ["swapped", `head -c ${BYTES} /dev/zero > "$1.new"; touch -r "$1" "$1.new"; mv "$1.new" "$1"`],
   ["deleted", 'rm "$1"'],
 ])("[CACHE-5, PASS-6] an image that was %s is not passed through until it is restaged", async (_, damage) => {
+  declareFault();
   await using set = await staged(PLAINTEXT_POOL);
   const program = new Program();
   // Later opens must not join this one.

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, Dialog, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { requestsDuring, untilCached } from "../support/mount/request-counts.ts";
 
 const FILL =
@@ -48,7 +48,7 @@ function cachedPages(holder: Dialog, word: "fill" | "count"): Promise<string | n
 
 beforeAll(async () => {
   node = await TestNode.start();
-  live = await TestMount.mount(node);
+  live = await TestMount.mount(node, { hasTenantKey: true });
   await sh(live.path, `${FILL}; test ! -e .kiseki`);
   epoch = await sh(join(live.path, "train"), EPOCH);
   await snapshot("create", "v1");
@@ -122,6 +122,7 @@ describe("-o snapshot", () => {
   });
 
   test("[VIEW-2] a deleted snapshot gives errors, even after its name is reused and the mount restarts", async () => {
+    declareFault();
     await snapshot("create", "reused");
     const stale = await mountSnapshot("reused");
     await snapshot("delete", "reused");
@@ -143,7 +144,8 @@ describe("-o snapshot", () => {
   });
 
   test("[VIEW-3] shredding the tenant ends reads that the kernel had cached", async () => {
-    const doomed = await TestMount.mount(node, { tenant: "doomed" });
+    declareFault();
+    const doomed = await TestMount.mount(node, { tenant: "doomed", hasTenantKey: true });
     await sh(doomed.path, "mkdir d; echo secret > d/f");
     await snapshot("create", "v1", doomed);
     const cached = await mountSnapshot("v1", { tenant: "doomed" });
@@ -191,7 +193,7 @@ describe(".kiseki/snapshots", () => {
 
   test("[VIEW-4] a stored .kiseki keeps its entries, and a stored name hides the snapshots", async () => {
     for (const name of ["own", "older"]) await runOk(KISEKI, ["namespace", "create", name, ...(await mountArguments(node))]);
-    const all = await TestMount.mount(node, { namespace: "all" });
+    const all = await TestMount.mount(node, { namespace: "all", hasTenantKey: true });
     const own = join(all.path, "own");
     await sh(own, "mkdir -p .kiseki/mine other; echo 1 > f; mkdir -p ../older/.kiseki/snapshots/mine");
     for (const path of [own, join(all.path, "older")]) await runOk(KISEKI, ["snapshot", "create", path, "first"]);

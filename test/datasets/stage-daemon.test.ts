@@ -46,7 +46,7 @@ async function settings(cacheDir: string, tenant = "t"): Promise<Settings> {
     env: {
       KISEKI_DATA_ADDR: node.addr,
       KISEKI_TENANT: tenant,
-      KISEKI_CREDENTIALS: await node.credentials(tenant),
+      KISEKI_CREDENTIALS: await node.jobCredentials(tenant),
       KISEKI_CACHE_DIR: cacheDir,
     },
   };

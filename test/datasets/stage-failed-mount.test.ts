@@ -6,7 +6,19 @@ import { join } from "node:path";
 import { isBeingAdopted } from "#client/cache/pool/adoption-lock.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanEnvironment, cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanEnvironment,
+  cleanUp,
+  declareFault,
+  KISEKI,
+  onCleanUp,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { controlOf } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -66,7 +78,7 @@ async function expectAdoptable(): Promise<void> {
 }
 
 beforeAll(async () => {
-  node = await TestNode.start();
+  node = await TestNode.start({ hasNoGrants: true });
   env = { KISEKI_DATA_ADDR: node.addr, KISEKI_CREDENTIALS: await node.credentials("t"), KISEKI_CACHE_DIR: join(top, "cache") };
   writeFileSync(join(top, "bytes"), crypto.getRandomValues(new Uint8Array(3_000_000)));
   await using mount = await TestMount.mount(node);
@@ -85,12 +97,14 @@ test.each([
 });
 
 test("a mount that the kernel refuses leaves the pool with its daemon", async () => {
+  allowWarnings("libfuse complains");
   const withoutFuse = ["-m", "sh", "-c", 'mount --bind /dev/null /dev/fuse && exec "$@"', "sh", KISEKI];
   expect((await run("unshare", [...withoutFuse, ...mountArgs(mountpoint(), "ro")], { env })).status).toBe(1);
   await expectDaemonHasPool();
 });
 
 test("[POOL-1] a mount that is killed or interrupted while it starts leaves the pool with its daemon", async () => {
+  declareFault();
   for (const signal of ["SIGKILL", "SIGUSR2"] as const) {
     // Holds the mount process at its request for the pool, whose socket is named after it.
     process.kill(staged.pid, "SIGSTOP");

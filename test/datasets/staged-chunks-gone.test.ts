@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { poolOf, stage } from "../support/mount/staging.ts";
 
 afterAll(cleanUp);
@@ -54,6 +54,7 @@ test.each([
 });
 
 test("[STAGE-4, STAGE-10] a file that the pool has lost too is read as the node has it now", async () => {
+  declareFault();
   for (const file of await filesIn(join(poolOf(mount), "files"))) rmSync(file);
   expect(await sh('cmp "$ORIGINAL/lost" set/lost; cmp "$ORIGINAL/lost-small" set/lost-small; echo same')).toBe("same\n");
   expect(await sh('cmp "$OTHER/set/lost-replaced" set/lost-replaced; echo same')).toBe("same\n");

@@ -37,6 +37,8 @@ test("a whole namespace, and a directory of another one, are staged by one mount
   await expect(stage(pool, "/")).rejects.toThrow("/: several namespaces; give a path in one of them, such as /default");
   expect(await stage(pool, "/default")).toMatchObject({ path: "/default", state: "complete", files: 2 });
   expect(await stage(pool, "/two/d")).toMatchObject({ path: "/two/d", state: "complete", files: 2 });
+  // The node issues the grant of the last mount.
+  await node.jobCredentials();
   await first.kill();
   await node.stop();
   const adopting = ["--cache-dir", cacheDir, "-o", `pool_id=${basename(pool)}`];

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { MIB, PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
@@ -30,14 +30,14 @@ const dataFiles = (pool: string): string[] => readdirSync(join(pool, "files")).m
 const missesOf = async (pool: string): Promise<number> => (await controlOf(pool).stats()).reads.misses;
 
 /** Small files, one large file, and one whose chunks do not form an image. Returns their checksums. */
-async function createDataset(name: string): Promise<string> {
+async function createDataset(name: string, { path } = writer): Promise<string> {
   await sh(
     `mkdir "$1"; cd "$1"; head -c ${FILES * FILE_BYTES} /dev/urandom | split -d -b ${FILE_BYTES} - f; cp f00 same; echo tiny > tiny
     head -c 1000000 /dev/urandom > large; head -c 400000 /dev/urandom | dd of=skewed bs=400000 iflag=fullblock oflag=seek_bytes seek=100 2>/dev/null
     sync .`,
-    join(writer.path, name),
+    join(path, name),
   );
-  return await sums(join(writer.path, name));
+  return await sums(join(path, name));
 }
 
 test("[STAGE-8] small files share a pack, and restaging keeps it but zeroizes the files that are gone", async () => {
@@ -81,7 +81,9 @@ test("[STAGE-8] encrypted packs and images show no content, and restaging frees 
 test.each(POOL_FORMS)("%s pool: staging takes one request for each chunk, and reads back only plaintext images", async (form, args) => {
   await using mount = await TestMount.mount(node, { args });
   const counts = async () => ({
-    requests: Number((await scrape(metricsPort)).match(/_duration_seconds_count\{tenant="t",operation="chunkGet"\} (\d+)/)?.[1] ?? 0),
+    requests: Number(
+      (await scrape(metricsPort)).match(/chunk_server_request_duration_seconds_count\{operation="chunkGet"\} (\d+)/)?.[1] ?? 0,
+    ),
     readBytes: Number(readFileSync(`/proc/${mount.pid}/io`, "utf8").match(/^rchar: (\d+)/)?.[1]),
   });
   for (const chunks of [1, 10]) {
@@ -97,6 +99,7 @@ test.each(POOL_FORMS)("%s pool: staging takes one request for each chunk, and re
 });
 
 test("[STAGE-4] a pack that is corrupted while in use gives no wrong bytes, and restaging repairs it", async () => {
+  declareFault();
   const expected = await createDataset("corrupt");
   await using mount = await TestMount.mount(node);
   const pool = poolOf(mount);
@@ -112,6 +115,7 @@ test.each([
   ["deleted", "rm"],
   ["truncated", "truncate -s 100"],
 ])("[STAGE-4] restaging fetches an image again that was %s, although no read has noticed", async (name, command) => {
+  declareFault();
   const expected = await createDataset(name);
   await using mount = await TestMount.mount(node);
   const pool = poolOf(mount);
@@ -126,6 +130,7 @@ test.each([
 });
 
 test("[STAGE-4] restaging repairs all of a lost pack, of which only one file was read", async () => {
+  declareFault();
   const expected = await createDataset("lost");
   await using mount = await TestMount.mount(node);
   const pool = poolOf(mount);
@@ -138,6 +143,7 @@ test("[STAGE-4] restaging repairs all of a lost pack, of which only one file was
 });
 
 test("a release that cannot overwrite a pack fails, and still releases the other datasets", async () => {
+  declareFault();
   await sh('cd "$1"; for name in stuck other; do mkdir $name; head -c 100000 /dev/urandom > $name/f; done; sync .', writer.path);
   await using mount = await TestMount.mount(node);
   const pool = poolOf(mount);
@@ -167,13 +173,15 @@ test("[STAGE-7] on a mount of a subdirectory, an absolute symbolic link leads be
 });
 
 test("[POOL-2] a pool that release 49f8500 has staged is adopted, and can be restaged and released", async () => {
-  const expected = await createDataset("old");
+  await using own = await TestNode.start({ hasNoGrants: true });
+  await using source = await TestMount.mount(own);
+  const expected = await createDataset("old", source);
   const cacheDir = tempDirectory("cache-");
-  const old = await TestMount.mount(node, { binary: released, args: ["--cache-dir", cacheDir] });
+  const old = await TestMount.mount(own, { binary: released, args: ["--cache-dir", cacheDir] });
   const [pool = ""] = poolsIn(cacheDir);
   await stage(pool, "/old");
   await old.kill();
-  await using mount = await TestMount.mount(node, { args: ["--cache-dir", cacheDir, "-o", `pool_id=${basename(pool)}`] });
+  await using mount = await TestMount.mount(own, { args: ["--cache-dir", cacheDir, "-o", `pool_id=${basename(pool)}`] });
   expect((await controlOf(pool).status()).datasets).toMatchObject([{ path: "/old", state: "complete" }]);
   expect(await sums(join(mount.path, "old"))).toBe(expected);
   expect(await stage(pool, "/old")).toMatchObject({ state: "complete", files: FILES + 4 });
@@ -185,7 +193,7 @@ test("[POOL-2] a pool that release 49f8500 has staged is adopted, and can be res
 
 test("[STAGE-9] a dataset staged from a snapshot serves only mounts of that snapshot, also without a node", async () => {
   await using own = await TestNode.start();
-  await using live = await TestMount.mount(own);
+  await using live = await TestMount.mount(own, { hasTenantKey: true });
   await sh('mkdir "$1/set"; seq 30000 > "$1/set/file"', live.path);
   const before = await sums(join(live.path, "set"));
   await runOk(KISEKI, ["snapshot", "create", live.path, "v1"]);
@@ -195,7 +203,7 @@ test("[STAGE-9] a dataset staged from a snapshot serves only mounts of that snap
   const env = {
     KISEKI_DATA_ADDR: own.addr,
     KISEKI_TENANT: "t",
-    KISEKI_CREDENTIALS: await own.credentials("t"),
+    KISEKI_CREDENTIALS: await own.jobCredentials(),
     KISEKI_CACHE_DIR: cacheDir,
   };
   // Ends the daemons that no mount has adopted.

@@ -46,7 +46,7 @@ const fileOf = (pool: string, suffix: string): string =>
 
 beforeAll(async () => {
   node = await TestNode.start();
-  writer = await TestMount.mount(node);
+  writer = await TestMount.mount(node, { hasTenantKey: true });
   await runOk("python3", ["-c", CREATE, join(writer.path, "set")]);
   await runOk(KISEKI, ["snapshot", "create", writer.path, "first"]);
   expected = await described(writer);

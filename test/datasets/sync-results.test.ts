@@ -1,6 +1,6 @@
 /** Exit status 0 of sync, cat and the snapshot commands means that the work is done, also at a limit. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { cleanUp, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, TestNode } from "../support/harness.ts";
 import { project } from "./sync-site.ts";
 
 afterAll(cleanUp);
@@ -87,6 +87,7 @@ test("[SYNC-8] at a quota on bytes, the flags that sync and restore name are eno
 });
 
 test("[SYNC-8] a restore at a quota on inodes needs no flag, also with a trash, and can be undone", async () => {
+  allowWarnings("EDQUOT");
   const { sh, failure, mount } = await project(node, "--inodes 30 --ca $CA");
   await using _mount = await mount("m", "trash_days=1");
   await sh("for i in $(seq 20); do echo good > m/$i; done; kiseki snapshot create m good");

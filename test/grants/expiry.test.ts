@@ -1,5 +1,5 @@
 /** Running mounts whose grants expire or are revoked. */
-import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueGrant } from "#common/pki/certificates.ts";
@@ -7,13 +7,15 @@ import { readCluster } from "#common/pki/cluster.ts";
 import { scopeOfCertificate } from "#common/pki/grant-scope.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, declareFault, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { auditLogOf } from "../support/node/modified-client.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { withoutProgress } from "../support/progress.ts";
 import { GrantMount, grantArguments, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
 afterAll(cleanUp);
+// Each test lets a grant expire, or revokes it.
+beforeEach(declareFault);
 
 let node: TestNode;
 let other: TestMount;

@@ -13,7 +13,7 @@ import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
 import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
 import { inodeOfKey, isAttrKey } from "#common/protocol/model/record-keys.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 
 const TIMEOUT_MS = 120_000;
@@ -80,6 +80,7 @@ test(
 test(
   "[CRED-9] a grant and the master credentials read each other's data of any age, across a rotation, a crash and an upgrade",
   async () => {
+    allowWarnings("the mount's process has died", "they cannot go to a narrower grant");
     const file = await grant("--namespace", "data");
     await using mount = await mountWith(file, "data");
     await sh(master.path, 'cp "$2" data/by-master');

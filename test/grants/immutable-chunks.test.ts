@@ -1,5 +1,5 @@
 /** Honest writers on real mounts, when the id of their content is taken, corrupt or lost; and what fsck says about such chunks. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { createCipheriv, randomBytes } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
@@ -8,10 +8,12 @@ import { blockNonce, chunkHeader } from "#client/crypto/chunk-seal.ts";
 import { KeyRing } from "#client/crypto/key-ring.ts";
 import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
 import { trailerOf } from "#node/chunks/trailer.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
 afterAll(cleanUp);
+// These tests forge, corrupt and delete chunks.
+beforeEach(declareFault);
 
 /** One block, and too large to be inline. A record names such a chunk before its upload. */
 const SMALL_BYTES = 50_000;

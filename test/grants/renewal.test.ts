@@ -1,11 +1,11 @@
 /** Running mounts that get new grants. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { chmodSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { signRenewal } from "#common/pki/renewal-proof.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { auditLogOf, connect, identityIn, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
 import { Locker } from "../support/posix/locker.ts";
@@ -13,6 +13,8 @@ import { releaseBinary } from "../support/releases.ts";
 import { GrantMount, grantArguments, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
 afterAll(cleanUp);
+// Each test revokes, replaces or withholds the credentials of a mount.
+beforeEach(declareFault);
 
 let node: TestNode;
 let other: TestMount;

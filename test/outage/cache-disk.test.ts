@@ -1,15 +1,16 @@
 /** A cache disk that is full, or that hangs: its filesystem is frozen, which blocks every write, and a chunk file is a FIFO, which blocks its reader. */
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, beforeEach, expect, test } from "bun:test";
 import { closeSync, constants, openSync, rmSync, statfsSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
-import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, declareFault, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { chunkFiles, expectSameBytes, filesBelow, l2Stats, MIB, storeFile, untilStats } from "../support/mount/l2.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { onCleanUp } from "../support/resources.ts";
 
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 test("[CACHE-10] while the cache disk hangs, reads go to the node, and writes, status and umount return", async () => {
   const node = await TestNode.start();

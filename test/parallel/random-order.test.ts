@@ -3,7 +3,7 @@ import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { howToRepeat, OPERATIONS, SEED } from "../random/settings.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
-import { cleanUp, Dialog, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, Dialog, TestMount, TestNode } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 
 /** Calls of one run without faults. Each takes several round trips, unlike those of the model test. */
@@ -73,6 +73,7 @@ test("[SHARE-3] the order holds across a failover", async () => {
 });
 
 test("[SHARE-11] the same checks find violations on mounts with close-to-open consistency", async () => {
+  allowWarnings("a mount with close-to-open consistency shares a file");
   await using checker = await startChecker(await TestNode.start(), ["-o", "consistency=cto"]);
   expect(await checker.run("in-turn", CALLS)).toMatch(/^violation: (read|the size)/);
   expect(await checker.run("at-once", CALLS)).toMatch(/^violation: mount \d read/);

@@ -46,7 +46,8 @@ export async function expectSameAsLocal({ suite, operations, sequenceMax, setup,
   const node = await TestNode.start();
   const options = { args: mountArgs };
   let mount = await TestMount.mount(node, options);
-  const other = await TestMount.mount(node, options);
+  // This mount takes the snapshots, which a grant does not allow.
+  const other = await TestMount.mount(node, { ...options, hasTenantKey: true });
   const local = join(tempDirectory("local-"), "tree");
   const driver = new Driver();
   await driver.call("mkdir", [[local]]);

@@ -6,7 +6,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, FORGET_MOUNTS, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
 const LIBFABRIC = "libfabric:net";
 const FABRIC = process.env.KISEKI_TEST_TRANSPORT ?? LIBFABRIC;
@@ -59,6 +59,7 @@ test("[FABRIC-1] data written over the fabric is read over the fabric and over T
 });
 
 test("[FABRIC-1] repeated cuts of the fabric's connections under a writer and a reader cause no error or wrong data, and the fabric is used again", async () => {
+  declareFault();
   const bytes = await source(32);
   const mount = await TestMount.mount(node, { args: OVER_FABRIC });
   await until(() => mount.log().includes(USED));

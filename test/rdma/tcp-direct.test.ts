@@ -7,7 +7,7 @@ import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { expectTransfersOver } from "../support/fabric/over-fabric.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanEnvironment, cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheStats, storeFile } from "../support/mount/l2.ts";
 
 afterAll(cleanUp);
@@ -64,6 +64,7 @@ test("[FABRIC-1] it carries reads and writes of a mount that names it, and of no
 });
 
 test("[FABRIC-1] a reader continues over TLS when its connection is cut, and returns to tcp-direct", async () => {
+  declareFault();
   await using mount = await TestMount.mount(node, { args: OVER_IT });
   const transport = async () => (await cacheStats(mount)).transport;
   await whileReading(mount.path, async () => {

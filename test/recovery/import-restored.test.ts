@@ -1,10 +1,12 @@
 /** A full backup that is imported into a new cluster on the original's chunk store. */
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
-import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
 import { inMount, newDirectory, refused, Site, SUMS, untilStopped, writeFiles } from "./site.ts";
 
 afterAll(cleanUp);
+// A restored copy shares the store with its original.
+beforeEach(declareFault);
 
 test("[BACKUP-6] after cluster import --restored, a cluster serves and deletes nothing until it takes the store", async () => {
   const site = await Site.create();

@@ -7,7 +7,18 @@ import { afterEach, expect, test } from "bun:test";
 import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanUp,
+  isMounted,
+  KISEKI,
+  onCleanUp,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { textOrEmpty } from "../support/live-files.ts";
 import { mountImage } from "../support/node/disk.ts";
 
@@ -251,6 +262,7 @@ test("[TRUST-5] a mount continues after a power failure that lost only non-durab
 });
 
 test("a mount of a namespace that was deleted can be unmounted", async () => {
+  allowWarnings("gone from the storage node");
   const node = await TestNode.start();
   const args = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
   await runOk(KISEKI, ["namespace", "create", "gone", ...args]);

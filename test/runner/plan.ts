@@ -69,8 +69,8 @@ const OVER_FABRICS = ["crash/crash", "content/data"];
 const MODELS = ["consistency/model", "consistency/two-mounts"];
 const MORE_OVER_FABRICS = [...MODELS, "storage-node/node-faults", "crash/power-failure", "posix/read-write", "crash/restart-node"];
 const LIBFABRIC: Variables = { KISEKI_TEST_SERVE_ARGS: "--transports libfabric:net", KISEKI_TEST_MOUNT_OPTIONS: "transport=libfabric:net" };
-/** A compute node gives a mount up to eight chunk workers, and a machine with two cores only one. */
-const FOUR_WORKERS: Variables = { KISEKI_TEST_MOUNT_OPTIONS: "transfer_workers=4" };
+/** Without it, the suites below run in a site's configuration (test/support/configuration.ts). */
+const SMALL: Variables = { KISEKI_TEST_CONFIGURATION: "small" };
 
 /** Suites that run a second time in another configuration. `isLong`: only in a long run. */
 const VARIANTS: readonly { name: string; variables: Variables; suites: readonly string[]; isLong?: boolean }[] = [
@@ -84,54 +84,39 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   },
   { name: "with tcp-direct", variables: { KISEKI_TEST_TRANSPORT: "tcp-direct" }, suites: ["rdma/fabric"], isLong: true },
   {
-    name: "with chunk servers",
-    variables: { KISEKI_TEST_SERVE_ARGS: "--chunk-servers 2" },
-    suites: [...OVER_FABRICS, ...MODELS, "crash/power-failure", "crash/restart-node"],
-    isLong: true,
-  },
-  {
-    name: "on a cluster with chunk servers",
-    variables: {
-      KISEKI_TEST_CLUSTER: "1",
-      KISEKI_TEST_SERVE_ARGS: "--chunk-servers 2",
-    },
-    suites: ["crash/crash", "consistency/model-two-mounts"],
-    isLong: true,
-  },
-  {
     name: "with wsync",
     variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync" },
     suites: ["consistency/model", "consistency/two-mounts", "consistency/two-mounts-names"],
   },
-  { name: "with four workers", variables: FOUR_WORKERS, suites: ["consistency/model", "content/streams"] },
   {
-    name: "with four workers",
-    variables: FOUR_WORKERS,
+    name: "in the small configuration",
+    variables: SMALL,
+    suites: ["consistency/model", "content/streams", "caching/l2", "datasets/snapshot-mount", "crash/crash", "upgrade/service-manager"],
+  },
+  {
+    name: "in the small configuration",
+    variables: SMALL,
     suites: [
       "consistency/model-page-cache",
       "consistency/model-two-mounts",
       "content/data",
       "content/read-ahead",
-      "crash/crash",
       "crash/power-failure",
       "crash/restart-client",
       "crash/restart-node",
       "crash/supervisor",
       "caching/cache-commands",
       "caching/kernel-caches",
-      "datasets/snapshot-mount",
       "datasets/staging",
-      "security/shred",
-      "security/shred-staged",
       "upgrade/mount-replace",
       "upgrade/mount-replace-busy",
     ],
     isLong: true,
   },
   {
-    name: "on a cluster with four workers",
-    variables: { ...FOUR_WORKERS, KISEKI_TEST_CLUSTER: "1" },
-    suites: ["consistency/model", "crash/crash"],
+    name: "with four workers",
+    variables: { KISEKI_TEST_MOUNT_OPTIONS: "transfer_workers=4" },
+    suites: ["security/shred", "security/shred-staged"],
     isLong: true,
   },
   {
@@ -142,7 +127,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   {
     name: "on a cluster",
     variables: { KISEKI_TEST_CLUSTER: "1" },
-    suites: ["crash/crash", "crash/power-failure", "consistency/two-mounts", "consistency/two-mounts-names"],
+    suites: ["consistency/model", "crash/crash", "crash/power-failure", "consistency/two-mounts", "consistency/two-mounts-names"],
     isLong: true,
   },
 ];

@@ -1,9 +1,11 @@
-/** Loaded by bunfig.toml before every test file: sets its time limit, seeds its random choices, and checks its mounts' waits. */
+/** Loaded by bunfig.toml before every test file: sets its time limit, seeds its random choices, and checks its mounts' waits and its logs. */
 import { afterAll, afterEach, setDefaultTimeout } from "bun:test";
 import { relative } from "node:path";
 import fc from "fast-check";
 import { Chance, SEED } from "../random/settings.ts";
 import { checkExpiredWaitsOfTest, removeExpiredWaitsFile } from "../support/mount/expired-waits.ts";
+import { declareSignalsAsFaults } from "../support/warnings/signals.ts";
+import { checkWarningsOfTest, removeWarningFiles } from "../support/warnings/warnings.ts";
 
 /** For a test that sets no limit. It outlasts a wait's deadline, whose message says more. */
 const TEST_TIMEOUT_MS = 300_000;
@@ -15,8 +17,17 @@ process.env.PYTHONHASHSEED = String(SEED % UINT32_VALUES);
 
 fc.configureGlobal({ seed: SEED });
 setDefaultTimeout(TEST_TIMEOUT_MS);
+declareSignalsAsFaults();
 afterEach(checkExpiredWaitsOfTest);
+afterEach(checkWarningsOfTest);
 afterAll(removeExpiredWaitsFile);
+afterAll(() => {
+  try {
+    checkWarningsOfTest();
+  } finally {
+    removeWarningFiles();
+  }
+});
 
 // Each file has its own sequence, so files that run concurrently do not draw the same names or ports.
 const chance = new Chance(Bun.hash.crc32(`${SEED} ${relative(import.meta.dir, Bun.main)}`));

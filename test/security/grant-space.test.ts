@@ -1,5 +1,5 @@
 /** A modified client tries to store or hold more than its grant's quota allows, and an unmodified one keeps working at that quota. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { describeCertificate, issueGrant } from "#common/pki/certificates.ts";
@@ -10,10 +10,11 @@ import { dentryKey, inodeKey, inodePrefix, orphanKey, regionKey, xattrKey } from
 import type { NodeClient, NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
 
 afterAll(cleanUp);
+beforeEach(() => allowWarnings("EDQUOT"));
 
 const HOUR_MS = 3_600_000;
 /** Half of the overdraft, which is what a delta gets that frees nothing. */

@@ -6,7 +6,18 @@ import { readStoredKey } from "#client/cache/pool/stored-key.ts";
 import { describeCertificate } from "#common/pki/certificates.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanUp,
+  declareFault,
+  KISEKI,
+  onCleanUp,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
@@ -111,6 +122,7 @@ test("[POOL-6] a wipe replaces the key, which then survives a crash and a live u
 });
 
 test("[POOL-7] a plaintext pool in the place of an encrypted one is neither served nor continued", async () => {
+  declareFault();
   const [victim, plain] = [await daemon(), await daemon(OFF)];
   await Promise.all([victim.kill(), plain.kill()]);
   const record = readFileSync(join(victim.pool, "pool.lock"));
@@ -128,6 +140,7 @@ test("[POOL-7] a plaintext pool in the place of an encrypted one is neither serv
 });
 
 test("[POOL-7] 0.5.0 never gets an encrypted pool, which also stays encrypted despite the option", async () => {
+  allowWarnings("stays encrypted");
   const staged = await daemon();
   expect(await tryToAdopt(staged, [], OLD)).toMatchObject(says(4, "needs kiseki 0.6.0"));
   await staged.kill();
@@ -155,6 +168,7 @@ test("[POOL-7] a pool of 0.5.0 is adopted with a warning, unless encryption is a
 });
 
 test("[UPGRADE-3] a live upgrade from 0.5.0 keeps a pool with staged data, and replaces any other with an encrypted one", async () => {
+  allowWarnings("is not encrypted");
   const mount = await TestMount.mount(node, { binary: OLD, path: mountpoint() });
   const pool = poolOf(mount);
   await stage(pool, "/data");
@@ -196,6 +210,7 @@ test("[POOL-5] any grant with the pool's namespaces adopts it, from a daemon wit
 });
 
 test("[POLICY-5] a policy overrides the option, refuses a plaintext pool, and leaves 0.5.0 no disk cache", async () => {
+  allowWarnings("the cache policy does not allow");
   const plain = await daemon(OFF);
   const doctor = async () =>
     (await kiseki(["doctor", "--data-addr", node.addr], { env: { ...env, KISEKI_CACHE_ENCRYPTION: "off" } })).stdout;

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { dentryKey } from "#common/protocol/model/record-keys.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { auditLogOf, connect, HARMLESS, identityIn, newSessionId, tryEverything } from "../support/node/modified-client.ts";
 import { ALICE, mountForUsers, runOkAs } from "../support/posix/users.ts";
 
@@ -30,6 +30,7 @@ beforeAll(async () => {
 });
 
 test("[GRANT-1, GRANT-4, AUDIT-1] two projects with quotas; a job reads a snapshot, writes its output and reaches nothing else; its grant expires; a user restores a tree", async () => {
+  declareFault();
   for (const project of ["climate", "genomics"])
     await runOk(KISEKI, [
       "tenant",

@@ -3,16 +3,18 @@
  * processes.
  */
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, Dialog, declareFault, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { poolsIn } from "../support/mount/staging.ts";
 
 afterAll(cleanUp);
+// To a mount, the shredding of its tenant is a fault.
+beforeEach(declareFault);
 
 const MARKER = "the-plaintext-that-nobody-may-find";
 

@@ -1,12 +1,14 @@
 /** A tenant is shredded while it is mounted. The mounts detect it, wipe their caches, and fail every call with EKEYREVOKED. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, Dialog, declareFault, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
 
 afterAll(cleanUp);
+// To a mount, the shredding of its tenant is a fault.
+beforeEach(declareFault);
 
 let node: TestNode;
 beforeAll(async () => {

@@ -10,6 +10,7 @@ import { until } from "../support/deadline.ts";
 import { cleanUp } from "../support/harness.ts";
 import { sampleOf } from "../support/monitoring/metrics.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
+import { isOfSlowMachine } from "../support/warnings/kinds.ts";
 import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SlurmCluster } from "./cluster.ts";
 
 const documented = (start: string): string => DOCUMENTED.find((code) => code.startsWith(start)) ?? "";
@@ -26,9 +27,6 @@ const SAVED_BYTES = 10_000_000;
 const EXTRA_BYTES_MAX = DATASET_BYTES / 2;
 /** The main thread serves the first reads after each pause of the application. */
 const READERS_SHARE_MIN = 0.75;
-/** Warnings that say only that something took long. */
-const OF_SLOW_MACHINE =
-  /a call has been waiting for long|log lines were dropped|the node waits for etcd|silent until its leases expired|did not respond .*within/;
 
 const STAGED = "kiseki-namespace:datasets kiseki:/train kiseki-snapshot:january";
 const OWN_STAGING = `${CONNECTION} exec kiseki run --mkdir /tmp/own --namespace datasets --snapshot january --stage /train \
@@ -108,7 +106,7 @@ afterEach(async () => {
   const directories = "/run/site/node*.log /var/cache/kiseki/*.log /var/log/kiseki /home/*/.local/state";
   const logs = await slurm.ok(`find ${directories} -type f -exec cat {} + 2> /dev/null || true`);
   expect(logs).toContain('{"level":30,');
-  expect(logs.split("\n").filter((line) => /^\{"level":[456]0,|^kiseki: warning/.test(line) && !OF_SLOW_MACHINE.test(line))).toEqual([]);
+  expect(logs.split("\n").filter((line) => /^\{"level":[456]0,|^kiseki: warning/.test(line) && !isOfSlowMachine(line))).toEqual([]);
 });
 
 /** The chunk bytes that all nodes have sent and received, and the part of their chunk servers. */

@@ -4,7 +4,7 @@ import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sh, snapshot, snapshotTree, treeOf } from "./support.ts";
 
 afterAll(cleanUp);
@@ -118,6 +118,7 @@ test("[SNAP-3] snapshots follow their namespace through rename, delete and undel
 });
 
 test("[SNAP-4] deleting a snapshot frees its space, and its mount gets errors", async () => {
+  allowWarnings("gone from the storage node");
   // After a restart, a node keeps recent uploads for ten minutes.
   await using fresh = await TestNode.start({ args: ["--gc-grace", "1s"] });
   await using live = await TestMount.mount(fresh);

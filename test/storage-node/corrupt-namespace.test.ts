@@ -1,13 +1,14 @@
 /** The database of one namespace does not open, and the tenant's other namespace goes on. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { shardFile } from "../support/node/corrupt-shard.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 const STORE = "head -c 1M /dev/urandom | dd of=$0 conv=fsync status=none";
 let node: TestNode;

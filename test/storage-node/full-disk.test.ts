@@ -1,9 +1,9 @@
 /** The storage node's disk is full: the writer gets an error, other clients keep working, and deleting frees space. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { describeTree } from "../support/posix/trees.ts";
 
@@ -25,6 +25,7 @@ beforeAll(async () => {
   mount = await TestMount.mount(node);
 });
 afterAll(cleanUp);
+beforeEach(declareFault);
 
 /** Writes incompressible bytes. Prints the system call that failed, and its error. */
 const FILLER = `

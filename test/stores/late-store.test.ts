@@ -3,7 +3,7 @@ import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { copyOf, inMount, newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { s3Error } from "../support/stores/memory-bucket.ts";
 import { deletesChunks, NO_RESPONSE, SCRIPTED_CHUNKS, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
@@ -78,6 +78,7 @@ test("[CLUSTER-6, BACKUP-9] a cluster's late deletion is harmless after the loss
 });
 
 test("[SPACE-1] objects that the store refuses to delete hold up no others, and go when it relents", async () => {
+  declareFault();
   using s3 = new ScriptedS3();
   await using node = await TestNode.start({ args: [...s3.args, ...SERVE] });
   const credentials = await node.credentials("t");

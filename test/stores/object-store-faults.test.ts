@@ -21,7 +21,7 @@ import { S3Place } from "#node/chunks/s3/s3-place.ts";
 import { chunkStoreConformance, codeOf } from "#node/chunks/testing/conformance.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { IS_LONG, longTest } from "../support/long.ts";
 import { type CephPart, TestCeph } from "../support/stores/ceph.ts";
 import { chunkStoreFaults } from "../support/stores/chunk-faults.ts";
@@ -285,6 +285,7 @@ describe.each(UNDER_MOUNTS)("a mount of three nodes with chunks in %s", (kind) =
   }
 
   test("[CLUSTER-7] a full store: writers get ENOSPC, reads and deletions work, and writes resume when space is freed", async () => {
+    declareFault();
     const store = kind === "s3" ? s3("full") : new ObjectChunkStores(rados, null).of("full");
     await store.put(chunkId(1), body);
     await using mount = await TestMount.mount(cluster);

@@ -1,11 +1,11 @@
 /** A store that is gone, replaced or contested. Real nodes, mounts and etcd. */
 
-import { afterEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { copyOf, inMount, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { chunkOfKey, MemoryBucket } from "../support/stores/memory-bucket.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
@@ -33,6 +33,8 @@ async function useStore(node: TestNode) {
     return [...new Set(outcomes)];
   };
 }
+
+beforeEach(declareFault);
 
 test("[CLUSTER-1] nothing is written into the mountpoint of a shared directory, and no chunk counts as lost there", async () => {
   const shared = join(tempDirectory("chunks-"), "shared");

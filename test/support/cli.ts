@@ -1,6 +1,7 @@
 /** kiseki as a user runs it: in the background, without a terminal. */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
+import { configuredMountOptions } from "./configuration.ts";
 import { killClient } from "./mount/mount-processes.ts";
 import { isMounted } from "./mount/test-mount.ts";
 import type { TestNode } from "./node/test-node.ts";
@@ -15,6 +16,12 @@ export async function kiseki(args: readonly string[], options: RunOptions = {}):
 /** The long options that a mount of this node's tenant needs. */
 export async function mountArguments(node: TestNode, tenant = "t"): Promise<string[]> {
   return ["--data-addr", node.addr, "--tenant", tenant, "--credentials", await node.credentials(tenant)];
+}
+
+/** The arguments of a job's mount in the suite's configuration, as a TestMount has them. */
+export async function jobArguments(node: TestNode, namespace = "default"): Promise<string[]> {
+  const access = ["--data-addr", node.addr, "--tenant", "t", "--credentials", await node.jobCredentials("t", namespace)];
+  return [...access, "--namespace", namespace, ...configuredMountOptions()];
 }
 
 /**

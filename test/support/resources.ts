@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { constants, tmpdir } from "node:os";
 import { join } from "node:path";
 import { limitClientMemory } from "./mount/client-memory.ts";
+import { beginTeardown } from "./warnings/warnings.ts";
 
 const REPO = join(import.meta.dir, "../..");
 
@@ -35,6 +36,7 @@ export function tempDirectory(purpose = ""): string {
 
 /** Ends all resources, newest first. */
 export async function cleanUp(): Promise<void> {
+  beginTeardown();
   for (let resource = resources.pop(); resource !== undefined; resource = resources.pop()) await resource.end();
 }
 

@@ -1,6 +1,7 @@
 /** Runs commands without blocking the test process. A call into a hung mount sleeps until its server replies. */
 import { DEADLINE_MS } from "./deadline.ts";
 import { expiredWaitsVariable } from "./mount/expired-waits.ts";
+import { warningsVariable } from "./warnings/warnings.ts";
 
 export interface RunOptions {
   cwd?: string;
@@ -25,6 +26,7 @@ export function cleanEnvironment(more: Record<string, string> = {}): Record<stri
     ...(Object.fromEntries(kept) as Record<string, string>),
     ...(mark === undefined ? {} : { KISEKI_TEST_FILE_RUN: mark }),
     ...expiredWaitsVariable(),
+    ...warningsVariable(),
     ...more,
   };
 }

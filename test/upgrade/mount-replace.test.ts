@@ -8,7 +8,18 @@ import { SEED } from "../random/settings.ts";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import {
+  allowWarnings,
+  cleanEnvironment,
+  cleanUp,
+  declareFault,
+  KISEKI,
+  run,
+  runOk,
+  TestMount,
+  TestNode,
+  tempDirectory,
+} from "../support/harness.ts";
 import { cacheStats, l2Stats, storeFile, untilIdle } from "../support/mount/l2.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -166,6 +177,7 @@ async function controlOf(path: string): Promise<string> {
 }
 
 test("[UPGRADE-2] if the new process fails, dies or hangs, the old one keeps the mount", async () => {
+  declareFault();
   const mount = await TestMount.mount(node, { path: mountpoint() });
   await runOk("bash", ["-c", 'head -c 4096 /dev/zero | tr "\\0" x > file'], { cwd: mount.path });
   const pid = await pidOf(mount.path);
@@ -210,6 +222,7 @@ test("[UPGRADE-2] if the new process fails, dies or hangs, the old one keeps the
 });
 
 test("given options change, the others stay, and options negotiated with the kernel can't be changed", async () => {
+  allowWarnings("the handover failed");
   const mount = await TestMount.mount(node, { path: mountpoint(), args: ["--cache-l1-max", "32M", "-o", "noatime"] });
   // This excludes the memory that is reserved for the next process.
   const settings = async () => JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])).l1.maxBytes;
@@ -324,6 +337,7 @@ async function interrupt(command: Bun.Subprocess): Promise<void> {
 }
 
 test("[UPGRADE-2] interrupting the replace command interrupts nothing else", async () => {
+  declareFault();
   const mount = await TestMount.mount(olderNode, { path: mountpoint() });
   const pid = await pidOf(mount.path);
   const { command, goOn } = await waitingReplacement(mount, "interrupted");
@@ -337,6 +351,7 @@ test("[UPGRADE-2] interrupting the replace command interrupts nothing else", asy
 });
 
 test("[UPGRADE-2] a replacement that is interrupted while it connects to the node leaves the mount to its process", async () => {
+  declareFault();
   const mount = await TestMount.mount(node, { path: mountpoint() });
   const pid = await pidOf(mount.path);
   node.freeze();
@@ -353,6 +368,7 @@ test("[UPGRADE-2] a replacement that is interrupted while it connects to the nod
 });
 
 test("[UPGRADE-2] the handover completes although the command that started it was killed", async () => {
+  declareFault();
   const mount = await TestMount.mount(olderNode, { path: mountpoint() });
   const pid = await pidOf(mount.path);
   const { command, goOn } = await waitingReplacement(mount, "killed");

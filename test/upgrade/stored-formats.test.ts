@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
@@ -147,6 +147,7 @@ test("a cluster of 49f8500 starts from its etcd snapshot and node directories", 
 });
 
 test("format 6 keeps its renamed chunk and its marks, and 0.4.0 refuses it", async () => {
+  allowWarnings("this metadata was restored or copied");
   const fixture = await Fixture.unpack("format-6");
   const dataDir = fixture.path("data");
   const old = await run(await releaseBinary("01afa83"), ["serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"]);

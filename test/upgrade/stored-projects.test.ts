@@ -1,8 +1,8 @@
 /** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.8.0 stored, and the many grants of later formats, on a single node and in a cluster. */
-import { afterEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
-import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
@@ -16,6 +16,9 @@ const LONG_ARCHIVES = [
   ["b296cb5", "data/pki", startNode],
   ["b296cb5-cluster", "a/pki", startCluster],
 ] as const;
+
+// A fixture's cluster is restored from its backup.
+beforeEach(() => allowWarnings("this metadata was restored or copied"));
 
 test.each([
   ["9cc5e22", "data/pki", startNode],

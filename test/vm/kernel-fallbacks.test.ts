@@ -1,6 +1,7 @@
 /** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
 import { expect, test } from "bun:test";
 import { OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
+import { declareFault } from "../support/harness.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { isMounted, TestMount } from "../support/mount/test-mount.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
@@ -22,6 +23,7 @@ test("doctor and the mount's log name each missing feature", async () => {
 });
 
 test("when the mount process dies, a call in progress fails with EIO, and buffered writes and later calls succeed", async () => {
+  declareFault();
   const lines = await lab.python(
     lab.mount.path,
     py`

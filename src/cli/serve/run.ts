@@ -181,7 +181,9 @@ export async function serve(options: ServeOptions): Promise<void> {
   const createsCa = cluster === undefined && !existsSync(pki);
   // SQLite creates its files with mode 0644, and other users must not read them.
   process.umask(0o077);
-  const logger = createLogger(options.logLevel as LogLevel, options.logFile === undefined ? null : resolve(options.logFile));
+  const logger = createLogger(options.logLevel as LogLevel, options.logFile === undefined ? null : resolve(options.logFile), {
+    isOfNode: true,
+  });
   const stopped = whileServing(() => reopenLog(logger));
   const restored = options.restored === true;
   const node = await startNode({

@@ -1,7 +1,7 @@
 /** Several processes on each of three mounts use one growing file at once. history.long.test.ts tries many more combinations. */
 import { afterEach, expect, test } from "bun:test";
 import { howToRepeat, OPERATIONS } from "../../random/settings.ts";
-import { cleanUp } from "../../support/harness.ts";
+import { allowWarnings, cleanUp } from "../../support/harness.ts";
 import { IS_LONG } from "../../support/long.ts";
 import { FAULTS, Site } from "./site.ts";
 
@@ -31,6 +31,7 @@ test("[SHARE-10] the order holds across clean restarts and kills of the node and
 });
 
 test("[SHARE-11] the same checks find violations on mounts with close-to-open consistency", async () => {
+  allowWarnings("a mount with close-to-open consistency shares a file");
   const site = await Site.start(2, ["-o", "consistency=cto"]);
   expect(await site.violations({ mix: "records", calls: 50 })).toContainEqual(expect.stringMatching(/^(early end|old bytes): /));
 });

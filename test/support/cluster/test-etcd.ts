@@ -7,6 +7,7 @@ import { issueNode, makeCa } from "#common/pki/certificates.ts";
 import { freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";
+import { declareFault } from "../warnings/warnings.ts";
 import type { TestHost } from "./test-network.ts";
 
 const MEMBERS = ["x", "y", "z"] as const;
@@ -121,6 +122,7 @@ export class TestEtcd {
   }
 
   async kill(url: string): Promise<void> {
+    declareFault();
     const child = this.#processes.get(url);
     child?.kill("SIGKILL");
     await child?.exited;

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { until } from "../deadline.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, runOk } from "../run.ts";
+import { declareFault } from "../warnings/warnings.ts";
 
 export interface TestHost {
   readonly name: string;
@@ -65,6 +66,7 @@ export class TestNetwork {
 
   /** Replaces the current faults. Drops all packets from the first to the second host of each pair, and `lossPercent` of all packets. */
   async disturb(cuts: readonly (readonly [from: string, to: string])[], lossPercent = 0): Promise<void> {
+    declareFault();
     const rules = cuts.map(([from, to]) => `ip saddr ${this.host(from).ip} ip daddr ${this.host(to).ip} drop`);
     if (lossPercent > 0) rules.push(`numgen random mod 100 < ${lossPercent} drop`);
     const table = `table bridge faults {}\ndelete table bridge faults\ntable bridge faults {

@@ -6,6 +6,7 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, truncateSync,
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import type { KernelWait } from "#common/metrics/expired-waits.ts";
+import { allowWarnings } from "../warnings/warnings.ts";
 
 let path: string | null = null;
 const declared = new Set<string>();
@@ -30,6 +31,7 @@ export function removeExpiredWaitsFile(): void {
 /** Declares that the running test injects a fault which can make these waits expire. */
 export function allowExpiredWaits(...waits: KernelWait[]): void {
   for (const wait of waits) declared.add(wait);
+  allowWarnings("a wait for the kernel has expired");
 }
 
 /** Checks the expiries since the last call. @throws Error with those that were not declared */

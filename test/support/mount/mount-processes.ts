@@ -2,6 +2,8 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { DEADLINE_MS } from "../deadline.ts";
+import { signalQuietly } from "../warnings/signals.ts";
+import { allowWarnings } from "../warnings/warnings.ts";
 
 const EXIT_POLL_MS = 20;
 /** The subcommand that starts a mount's supervisor. */
@@ -28,10 +30,12 @@ export function listerProcesses(path: string): number[] {
 
 /** kill -9 of both the mount process and its supervisor, as in a crash of the whole client. Returns their pids. */
 export function killClient(path: string): number[] {
+  // The mount process may notice the first death before its own.
+  allowWarnings("the supervisor of this mount has died");
   const pids = [...supervisorProcesses(path), ...mountProcesses(path)];
   for (const pid of pids)
     try {
-      process.kill(pid, "SIGKILL");
+      signalQuietly(pid, "SIGKILL");
     } catch {
       // It has already exited.
     }

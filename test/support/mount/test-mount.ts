@@ -5,11 +5,13 @@ import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import type { TestHost } from "../cluster/test-network.ts";
+import { configuredMountOptions } from "../configuration.ts";
 import { DEADLINE_MS } from "../deadline.ts";
 import { requireInvariants } from "../invariants.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run } from "../run.ts";
+import { declareFault } from "../warnings/warnings.ts";
 import { killClient, untilDead } from "./mount-processes.ts";
 
 /**
@@ -23,11 +25,16 @@ const MOUNT_POLL_MS = 10;
 /** Runs the suites with other options: KISEKI_TEST_MOUNT_OPTIONS=writeback_cache. A test's own options come first. */
 const MORE_OPTIONS = process.env.KISEKI_TEST_MOUNT_OPTIONS === undefined ? [] : ["-o", process.env.KISEKI_TEST_MOUNT_OPTIONS];
 
+/** A node, a cluster, or an address with credentials of the test's choice. */
+type MountSource = Pick<TestNode, "addr" | "credentials"> & Partial<Pick<TestNode, "jobCredentials">>;
+
 export interface TestMountOptions {
   /** Default: t. */
   tenant?: string;
   /** Default: default. */
   namespace?: string;
+  /** Whether the mount uses the tenant's own credentials, where the configuration would give it a grant. */
+  hasTenantKey?: boolean;
   /** More arguments of kiseki mount, such as ["-o", "allow_other"]. */
   args?: string[];
   env?: Record<string, string>;
@@ -55,46 +62,40 @@ export class TestMount implements AsyncDisposable {
   }
 
   /** Mounts, and waits until the mount responds. @throws Error with the client's messages. */
-  static async mount(node: Pick<TestNode, "addr" | "credentials">, options: TestMountOptions = {}): Promise<TestMount> {
+  static async mount(node: MountSource, options: TestMountOptions = {}): Promise<TestMount> {
     const tenant = options.tenant ?? "t";
-    const credentials = await node.credentials(tenant);
+    const namespace = options.namespace ?? "default";
+    // An earlier release may not know grants, or the options under test.
+    const isCurrent = (options.binary ?? KISEKI) === KISEKI;
+    const granted = isCurrent && options.hasTenantKey !== true ? node.jobCredentials?.(tenant, namespace) : undefined;
+    const credentials = await (granted ?? node.credentials(tenant));
     const directory = tempDirectory("mount-");
     const path = options.path ?? join(directory, "mnt");
     mkdirSync(path, { recursive: true });
     const logFile = join(directory, "mount.log");
     const terminal = join(directory, "mount.out");
     const out = openSync(terminal, "a");
-    const where = [
-      "--data-addr",
-      node.addr,
-      "--tenant",
-      tenant,
-      "--namespace",
-      options.namespace ?? "default",
-      "--credentials",
-      credentials,
-    ];
+    const where = ["--data-addr", node.addr, "--tenant", tenant, "--namespace", namespace, "--credentials", credentials];
     const cacheDir = options.cacheDir ?? join(directory, "cache");
     const files = ["--cache-dir", cacheDir, "--log-file", logFile];
-    // An earlier release may not know the options under test.
-    const args = ["--foreground", ...((options.binary ?? KISEKI) === KISEKI ? MORE_OPTIONS : []), ...(options.args ?? [])];
+    const args = ["--foreground", ...(isCurrent ? [...configuredMountOptions(), ...MORE_OPTIONS] : []), ...(options.args ?? [])];
     const child = Bun.spawn([...(options.host?.via ?? []), options.binary ?? KISEKI, "mount", path, ...where, ...files, ...args], {
       env: cleanEnvironment(options.env),
       stdio: ["ignore", out, out],
     });
     const mount = new TestMount(path, logFile, cacheDir, child);
-    onCleanUp({ end: () => mount.kill().then(() => requireInvariants(mount.log())), endNow: () => mount.#endNow() });
+    onCleanUp({ end: () => mount.#end().then(() => requireInvariants(mount.log())), endNow: () => mount.#endNow() });
     const deadline = performance.now() + DEADLINE_MS;
     while (!isMounted(path)) {
       if (child.exitCode !== null || performance.now() > deadline) {
-        await mount.kill();
+        await mount.#end();
         throw new Error(`kiseki mount failed (exit status ${child.exitCode}):\n${readFileSync(terminal, "utf8")}${mount.log()}`);
       }
       await Bun.sleep(MOUNT_POLL_MS);
     }
     const { status, stderr } = await run("stat", ["-f", path], { timeoutMs: DEADLINE_MS });
     if (status !== 0) {
-      await mount.kill();
+      await mount.#end();
       throw new Error(`the mount does not respond: ${stderr}${mount.log()}`);
     }
     return mount;
@@ -136,6 +137,11 @@ export class TestMount implements AsyncDisposable {
 
   /** kill -9 of the client, as in a crash, and removal of the dead mount. */
   async kill(): Promise<void> {
+    declareFault();
+    await this.#end();
+  }
+
+  async #end(): Promise<void> {
     const killed = killClient(this.path);
     this.#process.kill("SIGKILL");
     await this.#process.exited;
@@ -144,7 +150,7 @@ export class TestMount implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.kill();
+    await this.#end();
   }
 
   #endNow(): void {

@@ -1,6 +1,7 @@
 /** Corrupts the metadata of a stopped node. */
 import { Database } from "bun:sqlite";
 import { join } from "node:path";
+import { declareFault } from "../warnings/warnings.ts";
 import type { TestNode } from "./test-node.ts";
 
 /** A file of this size is stored inline, in a record that is longer than any other. */
@@ -12,6 +13,7 @@ export function shardFile({ dataDir }: TestNode, namespace = "default"): string 
 
 /** Flips a bit in the first record with the content of a file of INLINE_BYTES. Only snapshots see the table `history`. */
 export function corruptInlineFile(node: TestNode, table: "records" | "history"): void {
+  declareFault();
   using db = new Database(shardFile(node));
   const found = db
     .query<{ row: number; value: Uint8Array }, [number]>(`SELECT rowid AS row, value FROM ${table} WHERE length(value) > ?`)

@@ -7,6 +7,7 @@ import { DEADLINE_MS, until } from "../deadline.ts";
 import { isMounted } from "../mount/test-mount.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
+import { declareFault } from "../warnings/warnings.ts";
 
 /** The block device number of loop devices (Linux, Documentation/admin-guide/devices.txt). */
 const LOOP_MAJOR = "7";
@@ -103,6 +104,7 @@ export class FailingDisk {
 
   /** From now on, until heal(). */
   fail(what: "reads" | "writes", ranges: readonly DiskRange[] = WHOLE): void {
+    declareFault();
     this.#tell(ranges.map(({ first, end }) => `${what.charAt(0)} ${first} ${end}\n`).join(""));
   }
 

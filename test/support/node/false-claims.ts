@@ -15,6 +15,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { until } from "../deadline.ts";
+import { declareFault } from "../harness.ts";
 import { connect, identityIn, outcomeOf } from "./modified-client.ts";
 import type { TestNode } from "./test-node.ts";
 
@@ -197,6 +198,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       ["corrupt", randomBytes(BODY_BYTES)],
       ["lost", null],
     ])("[GRANT-6] only the tenant's own credentials repair a %s chunk", async (_, content) => {
+      declareFault();
       for (const chunk of [await store("harmed", newChunk()), await store("out", newChunk("out"))]) {
         const { id } = (await tenant.call("snapshotCreate", { ns: "out", name: `s${nextIno++}`, token: nextIno })).response.snapshot;
         const harmed = (await tenant.call("snapshotCreate", { ns: "harmed", name: `s${nextIno}`, token: nextIno })).response.snapshot;

@@ -15,6 +15,7 @@ import { type ClientOpName, type FrameSession, serveFrames } from "#common/trans
 import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
 import type { Listener } from "#common/transport/transport.ts";
 import { onCleanUp } from "../resources.ts";
+import { declareFault } from "../warnings/warnings.ts";
 import type { TestNode } from "./test-node.ts";
 
 const TIMEOUT_MS = 20_000;
@@ -88,6 +89,7 @@ export class MaliciousNode {
   }
 
   static async start(node: TestNode, tenant = "t"): Promise<MaliciousNode> {
+    declareFault();
     const malicious = new MaliciousNode(node);
     const credentials = JSON.parse(readFileSync(await node.credentials(tenant), "utf8")) as { ca: string; cert: string; key: string };
     const { tls } = await ensureCluster(join(node.dataDir, "pki"), hostname());

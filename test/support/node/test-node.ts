@@ -7,11 +7,13 @@ import { defaultServerCount } from "#cli/serve/chunk-servers.ts";
 import { machineSize } from "#common/process/system/machine-size.ts";
 import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
+import { isSiteConfiguration, SITE_CHUNK_SERVERS } from "../configuration.ts";
 import { DEADLINE_MS, until } from "../deadline.ts";
 import { freePort, freePortRange } from "../free-port.ts";
 import { requireInvariants } from "../invariants.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
+import { beginTeardown, declareFault } from "../warnings/warnings.ts";
 
 const START_POLL_MS = 10;
 /** Runs the suites with other options: KISEKI_TEST_SERVE_ARGS="--transports libfabric:net". */
@@ -20,7 +22,7 @@ const MORE_ARGS = (process.env.KISEKI_TEST_SERVE_ARGS ?? "").split(" ").filter((
  * Each node of a suite is one of a three-node cluster. Stopping, freezing and starting apply to all three, so they always affect the owner.
  */
 const IN_CLUSTER = process.env.KISEKI_TEST_CLUSTER === "1";
-/** A test gets chunk servers only if it asks for them, also on a machine that would have them by default. */
+/** In the small configuration, a test gets chunk servers only if it asks for them, also on a machine that would have them by default. */
 const NO_SERVERS = defaultServerCount(machineSize()) === 0 ? [] : ["--chunk-servers", "0"];
 /** SIGTERM lets requests in flight finish. */
 const STOP_TIMEOUT_MS = 15_000;
@@ -31,6 +33,8 @@ export interface TestNodeOptions {
   env?: Record<string, string>;
   /** Default: the binary under test. */
   binary?: string;
+  /** Whether all its mounts use the tenant's own credentials. A tenant with a grant refuses releases before 0.3.0. */
+  hasNoGrants?: boolean;
   /** Where it runs. */
   host?: TestHost;
   /** RLIMIT_NOFILE, soft and hard. */
@@ -51,6 +55,7 @@ export class TestNode implements AsyncDisposable {
   binary: string;
   readonly #options: TestNodeOptions;
   readonly #credentials = new Map<string, Promise<string>>();
+  readonly #grants = new Map<string, Promise<string>>();
   readonly #directory: string;
   #process: Bun.Subprocess | null = null;
   #addr = "127.0.0.1:0";
@@ -69,7 +74,7 @@ export class TestNode implements AsyncDisposable {
 
   static async start(options: TestNodeOptions = {}): Promise<TestNode> {
     const node = new TestNode(options);
-    onCleanUp({ end: () => node.kill().then(() => requireInvariants(node.log())), endNow: () => node.#process?.kill("SIGKILL") });
+    onCleanUp({ end: () => node.#end("SIGKILL").then(() => requireInvariants(node.log())), endNow: () => node.#process?.kill("SIGKILL") });
     if (IN_CLUSTER) node.#peers = await ClusterPeers.create(options.clusterDisk);
     await node.#start();
     return node;
@@ -120,8 +125,31 @@ export class TestNode implements AsyncDisposable {
     return made;
   }
 
+  /** The credentials of a job's mount or staging daemon: in the site's configuration a grant for the namespace, otherwise the tenant's. */
+  async jobCredentials(tenant = "t", namespace = "default"): Promise<string> {
+    const own = await this.credentials(tenant);
+    if (!isSiteConfiguration() || this.binary !== KISEKI || this.#options.hasNoGrants === true) return own;
+    const file = join(this.#directory, `${tenant}.${encodeURIComponent(namespace)}.grant.json`);
+    let issued = this.#grants.get(file);
+    if (issued === undefined) {
+      issued = this.#issueGrant(["--data-addr", this.addr, "--credentials", own], tenant, namespace, file).then(() => file);
+      this.#grants.set(file, issued);
+    }
+    return await issued;
+  }
+
+  async #issueGrant(access: readonly string[], tenant: string, namespace: string, file: string): Promise<void> {
+    const scope = ["--namespace", namespace, "--expires", "30d", "--label", "job"];
+    await runOk(KISEKI, ["tenant", "grant", tenant, "--ca", join(this.dataDir, "pki"), ...access, ...scope, "--out", file]);
+  }
+
   /** Ends it with a signal and waits. @throws Error when it doesn't end (it is killed then). */
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    declareFault();
+    await this.#end(signal);
+  }
+
+  async #end(signal: NodeJS.Signals): Promise<void> {
     const child = this.#process;
     if (child === null) return;
     const servers = this.serverPids;
@@ -172,9 +200,10 @@ export class TestNode implements AsyncDisposable {
   /** Stops it, and gives the result of `kiseki serve --verify`. A cluster is verified while it still runs. */
   async stopAndVerify(): ReturnType<typeof run> {
     const cluster = this.#peers === null ? [] : ["--cluster", this.#peers.file];
-    if (this.#peers === null) await this.stop();
+    beginTeardown();
+    if (this.#peers === null) await this.#end("SIGTERM");
     const verified = await run(KISEKI, ["serve", "--verify", "--data-dir", this.dataDir, ...cluster]);
-    await this.stop();
+    await this.#end("SIGTERM");
     return verified;
   }
 
@@ -183,7 +212,8 @@ export class TestNode implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.kill();
+    beginTeardown();
+    await this.#end("SIGKILL");
   }
 
   /** The default ports of chunk servers may be another test's. */
@@ -202,7 +232,8 @@ export class TestNode implements AsyncDisposable {
     if (this.#addr === "127.0.0.1:0") this.#addr = `127.0.0.1:${await freePort()}`;
     const listen = join(this.dataDir, "listen");
     rmSync(listen, { force: true });
-    const own = [...MORE_ARGS, ...(this.#options.args ?? []), ...more];
+    const site = isSiteConfiguration() && this.binary === KISEKI ? ["--chunk-servers", String(SITE_CHUNK_SERVERS)] : [];
+    const own = [...site, ...MORE_ARGS, ...(this.#options.args ?? []), ...more];
     const args = [
       "serve",
       "--data-dir",

@@ -4,6 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
+import { declareFault } from "../warnings/warnings.ts";
 
 const SCRIPT = join(import.meta.dir, "../../../scripts/test-ceph");
 
@@ -62,6 +63,7 @@ export class TestCeph {
   }
 
   async kill(...parts: CephPart[]): Promise<void> {
+    declareFault();
     await command(["kill", this.directory, ...parts]);
   }
 }

@@ -1,5 +1,6 @@
 /** A proxy in front of an HTTP server that injects faults. `faultOf` chooses the fault for each request. */
 import { createConnection, createServer, type Server, type Socket } from "node:net";
+import { declareFault } from "../warnings/warnings.ts";
 
 export type Fault =
   | "error" // responds with 500 itself
@@ -65,7 +66,10 @@ export class FaultProxy {
       const firstLine = /^(GET|PUT|HEAD|DELETE) [^\r]*/.exec(data.toString("latin1", 0, 2_048))?.[0];
       if (firstLine !== undefined) {
         fault = this.faultOf(firstLine);
-        if (fault !== null) this.counts.set(fault, (this.counts.get(fault) ?? 0) + 1);
+        if (fault !== null) {
+          declareFault();
+          this.counts.set(fault, (this.counts.get(fault) ?? 0) + 1);
+        }
       }
       const response = fault === null ? undefined : RESPONSES[fault];
       if (response !== undefined) {
