@@ -7,6 +7,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { type Appended, expectIntact, Writers } from "../random/writers.ts";
+import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
@@ -146,9 +147,15 @@ test("a failed background checkpoint loses nothing, although the node keeps writ
   await appendUntilCheckpoint();
   disk.fail("writes", await disk.rangesOf(database));
   await appendUntilCheckpoint();
+  // The database's time changes with a checkpoint's first write, but only its later sync meets the disk.
+  await until(async () => {
+    await append(mount, BEFORE_S);
+    const hasFailed = (sampleOf(await scrape(metricsPort), "kiseki_node_sync_failures_total") ?? 0) > 0;
+    if (!hasFailed) await Bun.sleep(REST_MS);
+    return hasFailed;
+  }, "the node to count the failed sync");
   disk.heal();
   await appendUntilCheckpoint();
-  expect(sampleOf(await scrape(metricsPort), "kiseki_node_sync_failures_total")).toBeGreaterThan(0);
   expect((await append(mount, AFTER_S)).flatMap(({ failures }) => failures)).toEqual([]);
   await losePower(mount);
   await expectAllSynced();
