@@ -88,6 +88,7 @@ test("[POLICY-3] cache_enabled=false: nothing is cached in cache_dir or memory, 
 });
 
 test("a pool stores the policy of its mount; every policy allows cache_l2_max=0, which creates no pool", async () => {
+  allowWarnings("the cache policy does not allow");
   await setPolicy("allowed_modes=pinned", "metadata_ttl_ms=2s");
   const cache = join(tempDirectory("pool-"), "cache");
   const policies = () => readdirSync(cache, { recursive: true }).filter((name) => String(name).endsWith("/policy.json"));

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { mountArguments, mountpoint } from "../support/cli.ts";
-import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { JobGroup } from "../support/mount/client-memory.ts";
 
 setDefaultTimeout(600_000);
@@ -65,6 +65,7 @@ test("a job adopts a larger pool that was staged outside its cgroup", async () =
 });
 
 test("an explicit cache_l2_max stays, with a warning; doctor shows the default, also for an overlay on tmpfs", async () => {
+  allowWarnings("does not fit the cgroup's memory limit");
   using job = new JobGroup(JOB_MEMORY);
   const { stdout, stderr } = await runJob(job, '"$0" cache stats --json .', "--cache-l2-max", "1G");
   expect(JSON.parse(stdout).l2.maxBytes).toBe(2 ** 30);

@@ -1,19 +1,21 @@
 // @needs strace
 /** Nodes that fail in part, and still hold their lease. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { TestNetwork } from "../support/cluster/test-network.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { s3Error } from "../support/stores/memory-bucket.ts";
 import { NO_RESPONSE, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
 setDefaultTimeout(300_000);
 afterAll(cleanUp);
+// Each test fails a node's network, store or disk.
+beforeEach(declareFault);
 
 const NODES = ["a", "b", "c"];
 /** On a loaded machine, the default lease could expire and move the tenant. */

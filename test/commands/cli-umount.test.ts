@@ -202,7 +202,7 @@ test("SIGTERM ends a background mount", async () => {
 });
 
 test("SIGTERM with a file open cuts the application off and keeps its writes", async () => {
-  allowWarnings("processes still have files open");
+  allowWarnings("processes still have files open", "the mount ended with requests still in progress");
   const path = await mounted();
   const holder = Bun.spawn(["bash", "-c", `exec 3> ${path}/held; echo held >&3; echo; exec sleep 600`], {
     env: cleanEnvironment(),

@@ -2,14 +2,14 @@
  * Mappings, asynchronous I/O, refused writes, live upgrades and a second mount together: random sequences, the sequences that need a rule
  * of src/client/fuse/size, and its races. vm/kernel-suite.ts runs the random ones on old kernels.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { constants } from "node:fs";
 import { join } from "node:path";
 import { MIXED, MIXED_DRIVER, MIXED_QUOTA, MIXED_WITH_UPGRADES } from "../random/mixed-operations.ts";
 import { MountsModel } from "../random/mounts-model.ts";
 import { timeoutMs } from "../random/same-as-local.ts";
 import { OPERATIONS } from "../random/settings.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { mountWithoutProbe } from "../support/mount/without-probe.ts";
 
 const SIZE = { suite: "model-mixed", operations: OPERATIONS / 4, sequenceMax: 60 };
@@ -47,6 +47,8 @@ beforeAll(async () => {
     await runOk(KISEKI, ["tenant", "limit", tenant, "--bytes", MIXED_QUOTA, "--data-addr", node.addr, "--ca", `${node.dataDir}/pki`]);
 });
 afterAll(cleanUp);
+// The tests share a mount without a probe, and each live upgrade of it logs that again.
+beforeEach(() => allowWarnings("cannot reach the mount by its path"));
 
 const pathsOf = (names: string): string[] => names.split(" ").map((name) => mounts[name].path);
 

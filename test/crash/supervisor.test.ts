@@ -54,9 +54,8 @@ async function kill(path: string): Promise<void> {
   await until(() => activityOf(path).then(Boolean, () => false));
 }
 
-async function mountKept(...more: string[]): Promise<string> {
+async function mountKept(namespace = "default", ...more: string[]): Promise<string> {
   const path = mountpoint();
-  const namespace = more[0] === "--namespace" ? more[1] : undefined;
   const args = [...(await jobArguments(node, namespace)), "--log-file", join(tempDirectory("log-"), "mount.log"), ...more];
   if (!more.includes("--cache-dir")) args.push(...ownCacheArguments());
   expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
@@ -159,7 +158,7 @@ const KILLS = Number(process.env.KISEKI_TEST_KEEPER_KILLS ?? 6);
 
 for (const word of ["wsync", "nowsync"]) {
   test(`[CRASH-1] repeated kills under a writer (${word}): no call fails, and each step applies once`, async () => {
-    const path = await mountKept("--namespace", word, "-o", word);
+    const path = await mountKept(word, "-o", word);
     const directory = tempDirectory("writer-");
     const writer = Bun.spawn(["python3", "-c", WRITER, directory], {
       cwd: path,
@@ -178,7 +177,7 @@ for (const word of ["wsync", "nowsync"]) {
     expect(await new Response(writer.stdout).text()).toBe("all was written\n");
     expect(await kiseki(["umount", path])).toMatchObject({ status: 0, stderr: "" });
     // The written data is on the node.
-    const again = await mountKept("--namespace", word);
+    const again = await mountKept(word);
     await runOk("cmp", [join(again, "both"), join(directory, "copy")]);
     expect(await kiseki(["umount", again])).toMatchObject({ status: 0 });
   });
@@ -198,7 +197,7 @@ print("all was right", flush=True)
 
 test("[CRASH-2] a staged file that is open by passthrough stays readable, and can be opened and written, after the mount process is killed", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
-  const path = await mountKept("--namespace", "staged", "--cache-dir", cacheDir, ...PLAINTEXT_POOL);
+  const path = await mountKept("staged", "--cache-dir", cacheDir, ...PLAINTEXT_POOL);
   await runOk("bash", ["-c", "mkdir set; head -c 300000 /dev/zero | tr '\\0' x > set/file; sync set/file"], { cwd: path });
   await runOk(KISEKI, ["stage", "--dataset", "/set", "--cache-dir", cacheDir]);
   const reader = Bun.spawn(["python3", "-c", SNAPSHOT_READER], { cwd: path, env: cleanEnvironment(), stdio: ["pipe", "pipe", "inherit"] });
@@ -310,7 +309,7 @@ print(isFree("lock-a", fcntl.flock), isFree("lock-b", fcntl.lockf, 1, 105), isFr
 `;
 
 test("[CRASH-1] locks survive, also as seen from other mounts, and waiters still get them", async () => {
-  const [path, other] = [await mountKept("--namespace", "locks"), await mountKept("--namespace", "locks")];
+  const [path, other] = [await mountKept("locks"), await mountKept("locks")];
   const free = () => runOk("python3", ["-c", TRY], { cwd: other });
   const holder = Bun.spawn(["python3", "-c", HOLDER], {
     cwd: other,
@@ -381,7 +380,7 @@ except OSError as error: print(end=error.strerror)
 `;
 
 test("[CRASH-3] a request that kills one process after another fails with EIO, and the mount continues", async () => {
-  const path = await mountKept("--namespace", "locks");
+  const path = await mountKept("locks");
   const start = (program: string) =>
     Bun.spawn(["python3", "-c", program], { cwd: path, env: cleanEnvironment(), stdio: ["pipe", "pipe", "inherit"] });
   const holder = start(HOLDER);
@@ -408,7 +407,7 @@ test("[CRASH-3] a request that kills one process after another fails with EIO, a
 
 test("[CRASH-4] if the process is killed during the flush after an unmount, the next process completes the flush", async () => {
   const log = join(tempDirectory("log-"), "mount.log");
-  const path = await mountKept("--namespace", "nowsync", "-o", "nowsync", "--log-file", log);
+  const path = await mountKept("nowsync", "-o", "nowsync", "--log-file", log);
   await runOk("bash", ["-c", "mkdir last; echo > last/first"], { cwd: path });
   const pid = await pidOf(path);
   node.freeze();
@@ -419,7 +418,7 @@ test("[CRASH-4] if the process is killed during the flush after an unmount, the 
   await until(async () => (await processesOf(path)) === "");
   // A process that fails is restarted for a minute.
   expect(await Bun.file(log).text()).not.toContain('"level":60');
-  const again = await mountKept("--namespace", "nowsync");
+  const again = await mountKept("nowsync");
   expect(await runOk("cat", [join(again, "last/file")])).toBe("kept\n");
   expect(await kiseki(["umount", again])).toMatchObject({ status: 0 });
 });

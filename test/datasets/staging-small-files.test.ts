@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { linkSync, readdirSync, readFileSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -72,6 +72,7 @@ test.each([
   ["altered", (path: string) => writeFileSync(path, readFileSync(path).reverse())],
   ["truncated", (path: string) => truncateSync(path, 1_000)],
 ])("[CACHE-5] if the pool's copy of small files is %s, they come from the node", async (_, corrupt) => {
+  declareFault();
   await using mount = await TestMount.mount(node, { args: SNAPSHOT });
   const pool = poolOf(mount);
   await stage(pool, "/set");

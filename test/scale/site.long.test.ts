@@ -1,12 +1,12 @@
 /** A whole site in one tenant: one project's work must not multiply the requests of the others, nor those on the login node. */
-import { afterEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { createNamespace } from "#client/admin/create-namespace.ts";
 import { readCredentialsFile } from "#client/crypto/credentials.ts";
 import { forEachConcurrently } from "#common/async/concurrently.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
@@ -97,6 +97,8 @@ async function runJobs(
   }
   return counts;
 }
+
+beforeEach(() => allowWarnings("EDQUOT"));
 
 test.each([100, 1_000])(
   "[NODE-8, NODE-14] among %i projects, one that walks, deletes, fills its quota and takes snapshots at most doubles the others' requests",

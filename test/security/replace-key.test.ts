@@ -7,7 +7,7 @@ import { Chance, SEED } from "../random/settings.ts";
 import { inMount, newDirectory, refused, SUMS, writeFiles } from "../recovery/site.ts";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { controlOf } from "../support/mount/staging.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
@@ -142,6 +142,7 @@ longTest("[KEY-2] the command and its node are killed at any time, and a repeat 
 });
 
 longTest("[KEY-3] a pool from before the replacement is not adopted, and a mount of the new key still renews", async () => {
+  declareFault();
   const [old, next, cacheDir] = [await node.credentials("w"), join(top, "w.json"), join(top, "cache")];
   await inMount(node.addr, old, writeFiles("file", 1));
   const cache = ["--cache-dir", cacheDir, "--log-file", join(top, "stage.log")];
@@ -159,6 +160,7 @@ longTest("[KEY-3] a pool from before the replacement is not adopted, and a mount
 });
 
 longTest("[KEY-1] backups from before and after a replacement restore, each under the key of its time", async () => {
+  declareFault();
   await using source = await TestNode.start();
   const [old, next, backups] = [await source.credentials("t"), join(top, "restored.json"), join(top, "backups")];
   const here = ["--data-dir", source.dataDir];

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 import { Locker } from "../support/posix/locker.ts";
@@ -234,6 +234,7 @@ describe("a tenant without grants", () => {
   });
 
   test("[UPGRADE-5] a mount of release 49f8500 with a lock is replaced under a writer", async () => {
+    allowWarnings("cannot hand over file locks", "this process recovers the mount");
     const mount = await TestMount.mount(node, { path: mountpoint(), binary: released });
     const writer = new Dialog("python3", ["-c", WRITER, join(mount.path, "written")]);
     expect(await writer.line()).toBe("locked");

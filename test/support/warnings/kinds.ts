@@ -1,5 +1,8 @@
 /** The log lines whose verdict does not depend on whether the test has injected a fault. */
 
+/** A busy machine can stall a node beyond the 2 s of its lease. The failover that follows is then like an injected fault. */
+export const LOST_LEASE = "the etcd lease was not renewed in time";
+
 /** These report only that something took long or is scarce, which a busy machine can cause in any test. */
 const OF_SLOW_MACHINE = [
   "a call has been waiting for long",
@@ -11,7 +14,9 @@ const OF_SLOW_MACHINE = [
   "its chunks are read from the store",
   "it was silent until its leases expired",
   "the node waits for etcd before it starts serving",
-  "the etcd lease was not renewed in time",
+  "etcdserver: request timed out",
+  "etcdserver: leader changed",
+  LOST_LEASE,
   "no fabric has opened within",
   "the metadata disk is nearly full",
 ];

@@ -58,3 +58,10 @@ test("a slow machine fails no test", () => {
   startProcess()("a call has been waiting for long");
   expect(checkWarningsOfTest).not.toThrow();
 });
+
+test("a lease that a slow machine has lost explains the lines of the failover", () => {
+  const warn = startProcess();
+  warn("cluster housekeeping failed");
+  warn("the etcd lease was not renewed in time");
+  expect(checkWarningsOfTest).not.toThrow();
+});

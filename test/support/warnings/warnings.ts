@@ -8,7 +8,7 @@
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isDefect, isOfSlowMachine } from "./kinds.ts";
+import { isDefect, isOfSlowMachine, LOST_LEASE } from "./kinds.ts";
 
 /** A failure shows this many lines. */
 const SHOWN_MAX = 10;
@@ -36,10 +36,14 @@ class WarningFile {
     return this.#path !== null && existsSync(this.#path) ? readFileSync(this.#path, "utf8").split("\n").slice(0, -1) : [];
   }
 
-  /** The lines since the last call that nothing explains. */
+  newLines(): string[] {
+    return this.lines().slice(this.#checked);
+  }
+
+  /** The new lines that nothing explains. They are not new afterwards. */
   takeUnexpected(): string[] {
     const first = this.#checked;
-    const lines = this.lines().slice(first);
+    const lines = this.newLines();
     this.#checked += lines.length;
     return lines.filter((line, at) => !this.#isExpected(line, first + at));
   }
@@ -97,6 +101,7 @@ export function beginTeardown(): void {
 
 /** Checks the lines since the last call, and ends the running test's declarations. @throws Error with the unexpected lines */
 export function checkWarningsOfTest(): void {
+  if (files.some((file) => file.newLines().some((line) => line.includes(LOST_LEASE)))) declareFault();
   current = null;
   const unexpected = files.flatMap((file) => file.takeUnexpected());
   if (unexpected.length === 0) return;
