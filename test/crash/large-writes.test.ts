@@ -4,7 +4,7 @@ import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
-import { cleanEnvironment, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanEnvironment, cleanUp, declareFault, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { untilDead } from "../support/mount/mount-processes.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 import { releaseBinary } from "../support/releases.ts";
@@ -74,6 +74,7 @@ for step, pid in enumerate(sys.stdin):
 `;
 
 test("[CRASH-1] a WRITE succeeds although the mount process is killed while the kernel copies it", async () => {
+  declareFault();
   await using mount = await TestMount.mount(node, { tenant: "copying" });
   const writer = Bun.spawn(["python3", "-c", KILLING_WRITER, join(mount.path, "file")], { stdio: ["pipe", "pipe", "inherit"] });
   const lines = writer.stdout.pipeThrough(new TextDecoderStream()).getReader();
