@@ -1,7 +1,7 @@
 /** A service manager follows a mount through live upgrades by its pid file, as systemd does for Type=forking. */
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { jobArguments, mountpoint } from "../support/cli.ts";
+import { jobArguments, mountArguments, mountpoint } from "../support/cli.ts";
 import { allowWarnings, cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -33,9 +33,10 @@ print("upgrade:", upgrade.wait())
 test.each(["this release", "49f8500"] as const)("the manager reaps the supervisor of %s, and finds the next process", async (release) => {
   const old = release === "49f8500" ? await releaseBinary(release) : KISEKI;
   if (old !== KISEKI) allowWarnings("cannot hand over staged datasets", "is not encrypted", "the mount's process has died");
-  await using node = await TestNode.start({ hasNoGrants: old !== KISEKI });
+  await using node = await TestNode.start();
   const [path, directory] = [mountpoint(), tempDirectory("service-")];
-  const options = [...(await jobArguments(node)), "--cache-dir", join(directory, "cache"), "--log-file", join(directory, "log")];
+  const access = await (old === KISEKI ? jobArguments(node) : mountArguments(node));
+  const options = [...access, "--cache-dir", join(directory, "cache"), "--log-file", join(directory, "log")];
   const args = ["-c", MANAGER, old, KISEKI, path, join(directory, "pid"), ...options];
   expect(await runOk("python3", args, { timeoutMs: MANAGER_TIMEOUT_MS })).toBe("the pid file names a live process: True\nupgrade: 0\n");
   await runOk(KISEKI, ["umount", path]);
