@@ -8,6 +8,8 @@ import type { NodeLink } from "./node-link.ts";
 export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClientOptions, connector: NodeConnector): void {
   const reply = (response: Uint8Array[]): void => void link.connection.send(response);
   const failed = (error: unknown): void => {
+    // Closing the client fails the calls that a recall still waits for, and ends the session that it was for.
+    if (connector.isClosed) return;
     options.logger?.warn({ err: error }, `a ${frame.op} failed`);
     reply(encodeErrorFrame(frame.op, frame.requestId, "io", `${frame.op} failed`));
   };
