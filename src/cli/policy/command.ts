@@ -26,7 +26,8 @@ Keys:
   key_health_interval_ms  interval between key checks: milliseconds, or a time such as 30s
   staging_enabled         true or false: allow kiseki stage
   trash_days              default number of days that deleted files stay in .kiseki/trash; 0 disables the trash
-  encryption_required     true or false: encrypt disk caches despite cache_encryption=off`;
+  encryption_required     true or false: encrypt disk caches despite cache_encryption=off
+  wipe_required           true or false: keep no dataset after its mount, despite cache_shared`;
 
 const JSON_OPTION = ["--json", "print JSON"] as const;
 

@@ -185,6 +185,7 @@ const storedSchema = z.strictObject({
   mode: z.enum(CACHE_MODES),
   trash_days: number("trash_days").default(0),
   encryption_required: z.boolean().exactOptional(),
+  wipe_required: z.boolean().exactOptional(),
   unset: z.array(z.enum(CEILING_KEYS)).optional(),
 }) satisfies z.ZodType<EffectivePolicy>;
 

@@ -29,6 +29,7 @@ function expectedOf(key: PolicyKey): string {
   switch (key) {
     case "cache_enabled":
     case "encryption_required":
+    case "wipe_required":
     case "staging_enabled":
       return "true or false";
     case "allowed_modes":
@@ -50,6 +51,7 @@ function parseValue(key: PolicyKey, text: string): PolicyLevel | null {
   switch (key) {
     case "cache_enabled":
     case "encryption_required":
+    case "wipe_required":
     case "staging_enabled": {
       const value = parseBoolean(text);
       return value === null ? null : { [key]: value };

@@ -29,6 +29,7 @@ export const FEATURES: FeatureTable = {
   "quota-scopes": { ops: [], since: "0.6.0", description: "storing whether a quota counts snapshots" },
   "policy-unset": { ops: [], since: "0.2.0", description: "distinguishing defaults from limits in the cache policy" },
   "cache-encryption": { ops: [], since: "0.6.0", description: "requiring encryption in the cache policy" },
+  "kept-pools": { ops: [], since: "0.9.0", description: "forbidding kept pools in the cache policy" },
   "many-locks": { ops: [], since: "0.3.0", description: "more than 16,384 locks of a mount" },
   "lock-drain": { ops: [], since: "0.7.0", description: "waiting for the locks of closed files" },
   "namespace-keys": { ops: [], since: "0.3.0", description: "a data key for each namespace" },

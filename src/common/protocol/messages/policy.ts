@@ -55,9 +55,19 @@ const policy = mapped(
     trash_days: optional(within("trash_days")),
     /** This field is sent only with the flag "cache-encryption". */
     encryption_required: optional(flag),
+    /** This field is sent only with the flag "kept-pools". */
+    wipe_required: optional(flag),
   }),
-  (sent): EffectivePolicy => ({ ...sent, trash_days: sent.trash_days ?? 0 }),
-  ({ trash_days, ...rest }) => (trash_days === 0 && rest.encryption_required === undefined ? rest : { ...rest, trash_days }),
+  ({ encryption_required, ...sent }): EffectivePolicy => ({
+    ...sent,
+    trash_days: sent.trash_days ?? 0,
+    ...(encryption_required && { encryption_required }),
+  }),
+  // An optional field travels only if all before it do.
+  ({ trash_days, ...rest }) => {
+    if (rest.wipe_required !== undefined) return { encryption_required: false, ...rest, trash_days };
+    return trash_days === 0 && rest.encryption_required === undefined ? rest : { ...rest, trash_days };
+  },
 );
 
 /** One flag for each of CEILING_KEYS. */

@@ -27,6 +27,7 @@ export const anyLevel: fc.Arbitrary<PolicyLevel> = fc.record({
   key_health_interval_ms: number("key_health_interval_ms"),
   staging_enabled: maybe(fc.boolean()),
   encryption_required: maybe(fc.boolean()),
+  wipe_required: maybe(fc.boolean()),
   mode: maybe(fc.constantFrom(...CACHE_MODES)),
   trash_days: number("trash_days"),
 });

@@ -40,6 +40,7 @@ export const levelSchema = z.strictObject({
   key_health_interval_ms: number("key_health_interval_ms"),
   staging_enabled: z.boolean().optional(),
   encryption_required: z.boolean().optional(),
+  wipe_required: z.boolean().optional(),
   mode: z.enum(CACHE_MODES).optional(),
   trash_days: number("trash_days"),
 });
