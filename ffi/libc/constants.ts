@@ -6,6 +6,8 @@ export const EINTR = 4;
 export const ENXIO = 6;
 export const EAGAIN = 11;
 export const ENODEV = 19;
+export const ETIMEDOUT = 110;
+export const EINPROGRESS = 115;
 
 /** poll.h */
 export const POLLIN = 0x001;

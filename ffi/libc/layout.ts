@@ -27,6 +27,7 @@ export const iocb = {
   aio_flags: 56,
   aio_resfd: 60,
 } as const;
+export const aiocb = { SIZE: 168, aio_fildes: 0, aio_buf: 16, aio_nbytes: 24, "aio_sigevent.sigev_notify": 44, aio_offset: 128 } as const;
 export const io_event = { SIZE: 32, data: 0, res: 16 } as const;
 export const flock = { SIZE: 32, l_type: 0, l_start: 8, l_len: 16 } as const;
 export const timex = { SIZE: 208, status: 40 } as const;

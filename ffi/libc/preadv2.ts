@@ -1,5 +1,5 @@
 /** Reads only from the page cache. Needs glibc 2.26 and Linux 4.14. */
-import { dlopen, FFIType, ptr } from "bun:ffi";
+import { dlopen, FFIType, type Pointer, ptr } from "bun:ffi";
 import { EAGAIN, RWF_NOWAIT } from "./constants.ts";
 import { errno } from "./libc.ts";
 
@@ -24,11 +24,15 @@ let preadv2: ReturnType<typeof load> | undefined;
  *   overlayfs and FUSE
  */
 export function readCached(fd: number, target: Uint8Array, position: number): number | null {
+  return target.length === 0 ? 0 : readCachedTo(fd, ptr(target), target.length, position);
+}
+
+/** Like readCached, for memory that no array has. */
+export function readCachedTo(fd: number, target: Pointer, length: number, position: number): number | null {
   if (preadv2 === undefined) preadv2 = load();
   if (preadv2 === null) return null;
-  if (target.length === 0) return 0;
-  iovec[0] = BigInt(ptr(target));
-  iovec[1] = BigInt(target.length);
+  iovec[0] = BigInt(target);
+  iovec[1] = BigInt(length);
   const count = Number(preadv2(fd, ptr(iovec), 1, position, RWF_NOWAIT));
   if (count >= 0) return count;
   return errno() === EAGAIN ? 0 : null;

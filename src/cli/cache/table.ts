@@ -66,11 +66,12 @@ function policy(values: CacheStats["policy"]): string[] {
 
 function datasets(staged: CacheStats["datasets"]): string[] {
   if (staged.length === 0) return [];
-  const rows = staged.map(({ path, state, files, bytes }) => [
+  const rows = staged.map(({ path, state, files, bytes, keptPool }) => [
     `  ${printable(path)}`,
     state,
     `${counted(files, "file")}`,
     humanBytes(bytes),
+    ...(keptPool === undefined ? [] : ["in a kept pool"]),
   ]);
   return ["staged", ...columns(rows)];
 }

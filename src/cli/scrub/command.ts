@@ -1,14 +1,27 @@
 /** Declares `kiseki scrub`. */
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
 import type { ScrubCommandOptions } from "./options.ts";
 
 export function registerScrub(program: Command): void {
   program
     .command("scrub")
-    .description("Wipe the disk caches of dead processes. Overwrites and deletes their pools. Pools in use are not touched.")
+    .description(
+      "Wipe the disk caches of dead processes. Also deletes kept pools that have long been unused. Pools in use are not touched.",
+    )
     .option(
       "--cache-dir <dir>",
       "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also those of every user)",
+    )
+    .option("--cache-shared <dir>", "directory of kept pools (default: cache_shared, and those that you have staged into since the boot)")
+    .option(
+      "--cache-shared-ttl <time>",
+      "delete the kept pools that have been unused for this time (default: cache_shared_ttl, otherwise 7d)",
+    )
+    .addOption(
+      new Option(
+        "--make-space <size>",
+        "also delete unused kept pools, the oldest first, if a dataset of this size then fits on their disk",
+      ).conflicts("dryRun"),
     )
     .option("--watch <seconds>", "repeat with this pause until Ctrl-C")
     .option("--dry-run", "report only, and wipe nothing")

@@ -1,20 +1,23 @@
 /** Implements `kiseki scrub`. */
 
-import { lstatSync } from "node:fs";
-import { resolve } from "node:path";
+import { existsSync, lstatSync } from "node:fs";
+import { join, resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
+import { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
+import { ownDirectories } from "#client/cache/kept/own-directories.ts";
 import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { type ScrubbedPool, scrub } from "#client/cache/pool/scrub.ts";
 import { defaultCacheDir } from "#common/config/cache-dir.ts";
 import { cacheDirTemplates, optionLayers } from "#common/config/config-file.ts";
-import { GivenOptions } from "#common/config/mount-config.ts";
-import { parseSeconds } from "#common/config/syntax/units.ts";
+import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
+import { parseSeconds, parseSize } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { ownCommand } from "#common/process/lifecycle/own-command.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { clearDeadMountOf } from "./dead-mount.ts";
+import { type KeptLimits, scrubKept } from "./kept.ts";
 import type { ScrubCommandOptions } from "./options.ts";
 import { usersDefaults, usersDirectories } from "./users-directories.ts";
 
@@ -28,9 +31,13 @@ const PROGRESS_INTERVAL_MS = 500;
 export async function scrubCommand(options: ScrubCommandOptions): Promise<void> {
   const intervalMs = options.watch === undefined ? null : watchIntervalMs(options.watch);
   const stop = intervalMs === null ? null : untilStopped();
+  const limits = keptLimits(options);
   let failure: unknown = null;
   do {
     failure = await scrubDirectories(chosenDirectories(options), options);
+    await scrubKeptDirectories(limits, options).catch((error: unknown) => {
+      failure ??= error;
+    });
     if (intervalMs === null) break;
     // The next pass may succeed.
     if (failure !== null) process.stderr.write(`kiseki: ${printable((failure as Error).message)}\n`);
@@ -47,8 +54,34 @@ function watchIntervalMs(text: string): number {
   return ms;
 }
 
+/** @throws CommandError, ConfigError */
+function keptLimits({ cacheDir, cacheShared, cacheSharedTtl, makeSpace }: ScrubCommandOptions): KeptLimits | null {
+  if (cacheDir && !cacheShared && cacheSharedTtl === undefined && makeSpace === undefined) return null;
+  const typed =
+    cacheSharedTtl === undefined ? [] : [{ name: "cache_shared_ttl", text: cacheSharedTtl, source: "--cache-shared-ttl" } as const];
+  const wantedBytes = makeSpace === undefined ? 0 : parseSize(makeSpace);
+  if (wantedBytes === null) throw new CommandError(ExitStatus.usage, `--make-space ${makeSpace}: expected a size, such as 500G`);
+  return { ttlMs: new GivenOptions(optionLayers(typed)).read("cache_shared_ttl") ?? KEPT_TTL_MS, wantedBytes };
+}
+
+async function scrubKeptDirectories(limits: KeptLimits | null, options: ScrubCommandOptions): Promise<void> {
+  if (limits === null) return;
+  if (!options.cacheShared) {
+    for await (const own of ownDirectories(new GivenOptions(optionLayers()).path("cache_shared"))) await scrubKept(own, limits, options);
+    return;
+  }
+  const path = resolve(options.cacheShared);
+  becomeOwner(path);
+  using directory = await KeptDirectory.existing(path);
+  if (directory !== null) await scrubKept(directory, limits, options);
+  else if (existsSync(join(path, "build")))
+    throw new CommandError(ExitStatus.failure, `cache_shared ${path}: is not yours, or others can change it; run the command as its owner`);
+  else if (options.json !== true && options.watch === undefined) process.stdout.write(`${printable(path)}: nothing to scrub\n`);
+}
+
 function chosenDirectories(options: ScrubCommandOptions): string[] {
   if (options.cacheDir) return [resolve(options.cacheDir)];
+  if (options.cacheShared) return [];
   const configured = new GivenOptions(optionLayers()).require("cache_dir");
   const isRoot = process.geteuid?.() === 0;
   // systemd does not expand the variables in an EnvironmentFile.

@@ -27,12 +27,13 @@ export interface DaemonOrder {
   /** The namespace of the locations among the arguments, or null if there is no location. */
   readonly namespace: string | null;
   readonly timeoutMs: number | null;
+  readonly verify: boolean;
   /** The pool to stage into. undefined selects the pool that has the dataset, or a new one. */
   readonly pool: string | undefined;
 }
 
 /** Prints the pool's id on standard output when everything is staged. @throws CommandError */
-export async function stageByDaemon({ given, paths, namespace, timeoutMs, pool: id }: DaemonOrder): Promise<void> {
+export async function stageByDaemon({ given, paths, namespace, timeoutMs, verify, pool: id }: DaemonOrder): Promise<void> {
   const stop = untilStopped();
   const timeLeft = countdown(timeoutMs, performance.now());
   const asked = resolveClientConfig(given);
@@ -46,7 +47,7 @@ export async function stageByDaemon({ given, paths, namespace, timeoutMs, pool: 
   }
   const pool = running ?? (await startDaemon(config, credentials, { paths, id }, stop));
   for (const path of paths) {
-    const { files, bytes } = await stageInto(pool, path, { timeoutMs: timeLeft(), stop });
+    const { files, bytes } = await stageInto(pool, path, { timeoutMs: timeLeft(), stop, verify });
     process.stderr.write(`kiseki: staged ${printable(path)}: ${counted(files, "file")}, ${humanBytes(bytes)}\n`);
   }
   process.stdout.write(`${pool.place.id}\n`);

@@ -19,6 +19,8 @@ const OPTIONS: readonly MountOptionName[] = [
   "cache_l1_max",
   "cache_l2_max",
   "cache_dir_max",
+  "cache_shared",
+  "cache_shared_ttl",
   "cache_encryption",
   "transfer_workers",
   "workload",
@@ -26,13 +28,17 @@ const OPTIONS: readonly MountOptionName[] = [
   "log_file",
 ];
 
-const OTHER_ACTIONS = ["status", "release", "releaseAll"];
+const OTHER_ACTIONS = ["status", "release", "releaseAll", "deleteKept"];
 
 interface StageOptions extends LongOptions {
   dataset?: string[];
   fromFile?: string[];
   timeout?: string;
   daemon?: boolean;
+  verify?: boolean;
+  keep?: boolean;
+  linkInto?: string;
+  deleteKept?: string[];
   status?: boolean;
   release?: string[];
   releaseAll?: boolean;
@@ -59,12 +65,22 @@ export function registerStage(program: Command): void {
         .conflicts(OTHER_ACTIONS),
     )
     .option("--timeout <seconds>", "fail after this time; fetched data is kept for the next attempt")
+    .addOption(new Option("--verify", "read the data that is staged already, and fetch what is corrupt").conflicts(OTHER_ACTIONS))
     .option("--daemon", "stage without a mount, and print the pool's id when done; a mount adopts the pool with -o pool_id=ID")
-    .addOption(new Option("--status", "list the pools and their datasets").conflicts(["release", "releaseAll"]))
+    .addOption(
+      new Option("--keep", "stage a snapshot into --cache-shared without a mount, and print the path of each kept pool").conflicts([
+        ...OTHER_ACTIONS,
+        "daemon",
+        "pool",
+      ]),
+    )
+    .option("--link-into <dir>", "with --keep: put a link to each pool into a job's directory; the pool stays as long as the link")
+    .addOption(new Option("--status", "list the pools and their datasets, and your kept pools").conflicts(["release", "releaseAll"]))
     .addOption(
       new Option("--release <path>", "overwrite and delete a staged dataset; repeatable").argParser(collect).conflicts("releaseAll"),
     )
     .option("--release-all", "release all datasets; a staging daemon then deletes its pool and exits")
+    .addOption(new Option("--delete-kept <id>", "delete a kept pool that is not in use; repeatable").argParser(collect))
     .option("--pool <id>", "pool to use (default: the tenant's only active pool)")
     .option("--json", "with --status: print one JSON object per pool");
   for (const option of MOUNT_OPTIONS) if (OPTIONS.includes(option.name)) command.addOption(toLongOption(option));
@@ -77,6 +93,10 @@ export function registerStage(program: Command): void {
       fromFiles: options.fromFile ?? [],
       timeout: options.timeout,
       daemon: options.daemon === true,
+      verify: options.verify === true,
+      keep: options.keep === true,
+      linkInto: options.linkInto,
+      deletesKept: options.deleteKept ?? [],
       status: options.status === true,
       releases: options.release ?? [],
       releaseAll: options.releaseAll === true,

@@ -30,14 +30,18 @@ function usage(message: string): CommandError {
   return new CommandError(ExitStatus.usage, message);
 }
 
-/** @param source the option or line that gave it, for messages @throws CommandError */
-export function namedDataset(source: string, text: string): NamedDataset {
+/**
+ * @param source the option or line that gave it, for messages
+ * @param mayBeMounted false: the text may be a job's, so nothing on this machine is looked up for it
+ * @throws CommandError
+ */
+export function namedDataset(source: string, text: string, mayBeMounted = true): NamedDataset {
   if (pathBytes(text).length > PATH_MAX_BYTES) throw usage(`${source} names a path of more than ${PATH_MAX_BYTES} bytes`);
   if (namesLocation(text)) {
     const location = parseLocation(text);
     return { path: `/${textOf(location.path.join("/"))}`, mount: null, location };
   }
-  const located = text === "" ? null : locate(text);
+  const located = text === "" || !mayBeMounted ? null : locate(text);
   if (located !== null) return { path: datasetPath(located), mount: located.mount };
   if (!text.startsWith("/")) throw usage(`${source} ${text}: expected an absolute path from the mount's root: /data for MOUNTPOINT/data`);
   return { path: normalize(text), mount: null };

@@ -9,6 +9,10 @@ export interface StageOrder {
   readonly fromFiles: readonly string[];
   readonly timeout: string | undefined;
   readonly daemon: boolean;
+  readonly verify: boolean;
+  readonly keep: boolean;
+  readonly linkInto: string | undefined;
+  readonly deletesKept: readonly string[];
   readonly status: boolean;
   readonly releases: readonly string[];
   readonly releaseAll: boolean;

@@ -38,5 +38,6 @@ export function progressText(progress: ReportedProgress, bytesPerSecond: number 
     parts.push(`${humanSeconds(Math.ceil((bytes - bytesDone) / bytesPerSecond))} left`);
   if (bytesPerSecond !== null) parts.push(`${humanBytes(bytesPerSecond)}/s`);
   parts.push(`${humanCount(filesDone)} of ${humanCount(files)} files`);
+  if (progress.waiting === true) parts.push("fetched by another job");
   return parts.join(", ");
 }

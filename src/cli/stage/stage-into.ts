@@ -23,6 +23,8 @@ export function countdown(timeoutMs: number | null, fromMs?: number): () => numb
 export interface StageIntoOptions {
   readonly timeoutMs: number | null;
   readonly stop: AbortSignal;
+  /** --verify. */
+  readonly verify?: boolean;
 }
 
 /**
@@ -34,10 +36,10 @@ export async function stageInto(
   path: string,
   options: StageIntoOptions,
 ): Promise<ReportedDataset> {
-  const { timeoutMs, stop } = options;
+  const { timeoutMs, stop, verify = false } = options;
   using line = new ProgressLine(`staging ${printable(path)}`, false);
   const rate = new RateMeter();
-  const request = timeoutMs === null ? { path } : { path, timeoutSeconds: timeoutMs / 1_000 };
+  const request = { path, ...(timeoutMs !== null && { timeoutSeconds: timeoutMs / 1_000 }), ...(verify && { verify }) };
   let reached: ReportedProgress | null = null;
   const interrupted = (cause: unknown): CommandError => {
     const kept =
@@ -56,7 +58,12 @@ export async function stageInto(
       } else if (event.type === "done") {
         line[Symbol.dispose]();
         warnOfUnstagedLinks(path, reached?.unstagedLinks);
-        return event.dataset;
+        if (!verify || event.verified === true) return event.dataset;
+        const remedy = "upgrade it with kiseki mount --replace, and repeat the command";
+        throw new CommandError(
+          ExitStatus.failure,
+          `${path}: is staged, but an earlier release has the pool and cannot verify it; ${remedy}`,
+        );
       } else {
         throw new CommandError(event.error.exitStatus as ExitStatus, event.error.message);
       }

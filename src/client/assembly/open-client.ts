@@ -25,14 +25,16 @@ import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { scrubAfterShred } from "./background-scrub.ts";
+import type { CacheBasis } from "./cache-basis.ts";
 import type { ClientJob, FormerClient } from "./client-job.ts";
 import { findSnapshot } from "./find-snapshot.ts";
 import { fitToMemory } from "./fit-to-memory.ts";
+import { deleteKeptPools } from "./kept-settings.ts";
 import { watchExpiry } from "./keys/certificate-expiry.ts";
 import { withMigrateCommand } from "./migrate-command.ts";
 import { NamespaceNames } from "./namespace-names.ts";
 import { NodeSession, type SessionHooks } from "./node-session.ts";
-import { type CacheBasis, type Caches, openCaches } from "./open-caches.ts";
+import { type Caches, openCaches } from "./open-caches.ts";
 import { followKeys, openKeys } from "./open-keys.ts";
 import { closePool, openPool, type PoolUser } from "./open-pool.ts";
 import { openTransfer } from "./open-transfer.ts";
@@ -93,8 +95,10 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     };
   } catch (error) {
     await close();
+    const isShredded = error instanceof NodeError && error.code === "key_revoked";
+    if (isShredded) await deleteKeptPools(job);
     // After a restart, a scrub would detach this mount, and applications would then write to the directory below it.
-    if (error instanceof NodeError && error.code === "key_revoked" && job.former == null) await scrubAfterShred(config.cacheDir, log);
+    if (isShredded && job.former == null) await scrubAfterShred(config.cacheDir, log);
     throw withMigrateCommand(error, { ...config, addrs: config.dataAddresses.map(formatAddress), tenant: credentials.tenant });
   }
 }
@@ -126,7 +130,7 @@ async function openBasis(
   const { policy } = found;
   const settings = fitToMemory(applyPolicy(found, config, log), config, log, former?.alive?.pid);
 
-  const poolKeys = await openPool({ ...job, policy, settings }, user, former);
+  const poolKeys = user.hasNoPool === true ? null : await openPool({ ...job, policy, settings }, user, former);
   const pool = poolKeys?.pool ?? null;
   if (pool !== null) {
     opened.defer(() => closePool(pool, log));

@@ -36,6 +36,8 @@ export interface PoolUser {
   readonly mountpoint: string | null;
   /** The mount option. Default: "/". */
   readonly subdir?: string;
+  /** The client only fills kept pools. */
+  readonly hasNoPool?: boolean;
 }
 
 export interface PoolJob {

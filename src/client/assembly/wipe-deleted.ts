@@ -24,10 +24,15 @@ interface Parts {
   readonly lifecycle: Lifecycle;
 }
 
-/** `wipeAll` wipes L1 and L2, and gives the pool a new key. */
+interface Wipers {
+  /** Wipes L1 and L2, and gives the pool a new key. */
+  readonly wipeAll: () => Promise<void>;
+  readonly deleteKept: (ns: string) => Promise<void>;
+}
+
 export function watchDeletions(
   { session, keys, names, namespaces, pool, store, disk, staging, lifecycle }: Parts,
-  wipeAll: () => Promise<void>,
+  { wipeAll, deleteKept }: Wipers,
   log: Logger,
 ): DeletedNamespaces {
   const isOnDisk = (ns: string): boolean => disk?.mayHaveChunksOf(ns) === true || staging?.namespaces.includes(ns) === true;
@@ -48,6 +53,7 @@ export function watchDeletions(
       if (isOnDisk(ns)) await wipeDisk(ns);
       store.wipe();
       await lifecycle.wipeNamespace(ns);
+      await deleteKept(ns);
       log.info({ namespace: names.nameOf(ns) }, "a deleted namespace is wiped from the caches");
     },
   });

@@ -13,6 +13,7 @@ import {
   releaseReportSchema,
   type StageEvent,
   stageEventSchema,
+  type stageRequestSchema,
   UNKNOWN_ROUTE,
   type WipeReport,
   wipeReportSchema,
@@ -139,7 +140,7 @@ export class ControlClient {
   }
 
   /** Stages; aborting `signal`, or leaving the loop, cancels it. The last event is "done" or "failed". */
-  async *stage(request: { path: string; timeoutSeconds?: number }, signal: AbortSignal): AsyncGenerator<StageEvent> {
+  async *stage(request: z.input<typeof stageRequestSchema>, signal: AbortSignal): AsyncGenerator<StageEvent> {
     const response = await this.#post("/stage", request, signal);
     if (response.body === null) return;
     const decoder = new TextDecoder();

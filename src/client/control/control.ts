@@ -5,7 +5,7 @@
  *     GET  /metrics   the same for Prometheus
  *     GET  /status    PoolStatus
  *     POST /wipe      {}                        -> WipeReport
- *     POST /stage     {path, timeoutSeconds?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
+ *     POST /stage     {path, timeoutSeconds?, verify?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
  *     POST /release   {path} or {all: true}     -> ReleaseReport
  *     POST /yield     {bytes}                   -> Yielded: frees unpinned disk space for another pool
  *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
@@ -40,7 +40,11 @@ const treePath = z
   .max(4_096)
   .refine((path) => path.startsWith("/") && !path.includes("\0"), "expected an absolute path");
 
-export const stageRequestSchema = z.object({ path: treePath, timeoutSeconds: z.number().positive().optional() });
+export const stageRequestSchema = z.object({
+  path: treePath,
+  timeoutSeconds: z.number().positive().optional(),
+  verify: z.boolean().optional(),
+});
 export const releaseRequestSchema = z.union([z.object({ path: treePath }), z.object({ all: z.literal(true) })]);
 export const yieldRequestSchema = z.object({ bytes: z.int().nonnegative() });
 export const yieldedSchema = z.object({ freedBytes: z.number(), spareBytes: z.number() });
@@ -59,13 +63,15 @@ export const stageProgressSchema = z.object({
   filesDone: z.number(),
   bytesDone: z.number(),
   walked: z.boolean(),
+  waiting: z.boolean().optional(),
 });
 /** A StageProgress, as a process of any release reports it. */
 export type ReportedProgress = z.infer<typeof stageProgressSchema>;
 
 export const stageEventSchema = z.discriminatedUnion("type", [
   z.object({ type: z.literal("progress"), progress: stageProgressSchema }),
-  z.object({ type: z.literal("done"), dataset: stagedDatasetSchema }),
+  /** `verified` confirms the request's `verify`, which a release before 0.9.0 ignores. */
+  z.object({ type: z.literal("done"), dataset: stagedDatasetSchema, verified: z.literal(true).optional() }),
   z.object({
     type: z.literal("failed"),
     /** `reason`: the code of a StagingError, from release 0.4.0 on. */
@@ -121,6 +127,8 @@ export interface StageControlOptions {
   readonly signal: AbortSignal;
   /** Staging fails if it takes longer than this. */
   readonly timeoutMs?: number;
+  /** See RunOptions. */
+  readonly verifies?: boolean;
   readonly onProgress: (progress: StageProgress) => void;
 }
 

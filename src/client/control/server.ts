@@ -224,7 +224,7 @@ async function release(target: ControlTarget, request: z.infer<typeof releaseReq
 
 /** Streams a line of JSON for each event. The client cancels by closing the connection. */
 async function stage(target: ControlTarget, request: Request, describe: ControlServerOptions["describe"]): Promise<Response> {
-  const { path, timeoutSeconds } = await bodyOf(request, stageRequestSchema);
+  const { path, timeoutSeconds, verify } = await bodyOf(request, stageRequestSchema);
   await target.restoreFiles?.();
   const staging = target.staging();
   const cancelled = new AbortController();
@@ -241,11 +241,13 @@ async function stage(target: ControlTarget, request: Request, describe: ControlS
         progress = reached;
       };
       const timer = setInterval(() => send({ type: "progress", progress }), PROGRESS_INTERVAL_MS);
-      const last = await stageTo(staging, path, { signal, onProgress, ...deadline }).catch((error): StageEvent => {
-        const { message, exitStatus } = describe(error);
-        const reason = error instanceof StagingError ? error.code : undefined;
-        return { type: "failed", error: { code: failureNameOf(error), reason, message, exitStatus } };
-      });
+      const last = await stageTo(staging, path, { signal, onProgress, ...deadline, ...(verify && { verifies: verify }) }).catch(
+        (error): StageEvent => {
+          const { message, exitStatus } = describe(error);
+          const reason = error instanceof StagingError ? error.code : undefined;
+          return { type: "failed", error: { code: failureNameOf(error), reason, message, exitStatus } };
+        },
+      );
       clearInterval(timer);
       send({ type: "progress", progress });
       send(last);
@@ -260,7 +262,7 @@ async function stageTo(staging: StagingControl, path: string, options: StageCont
   await staging.stage(path, options);
   const dataset = staging.datasets().find((candidate) => candidate.path === path);
   if (dataset === undefined) throw new Error(`${path} was released while it was staged`);
-  return { type: "done", dataset };
+  return { type: "done", dataset, ...(options.verifies && { verified: true }) };
 }
 
 function isRefusal(error: unknown): error is ControlError | StagingRefusal {

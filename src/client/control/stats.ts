@@ -20,6 +20,7 @@ export const stagedDatasetSchema = z.object({
   files: count,
   bytes: count,
   stagedAt: z.string().nullable(),
+  keptPool: z.string().optional(),
 });
 /** A StagedDataset, as a process of any release reports it. */
 export type ReportedDataset = z.infer<typeof stagedDatasetSchema>;

@@ -8,6 +8,8 @@ export interface StagedDataset {
   readonly bytes: number;
   /** The time of staging, in ISO 8601; null until staging is complete. */
   readonly stagedAt: string | null;
+  /** The id of the kept pool that has the dataset. Absent: the process's own pool has it. */
+  readonly keptPool?: string;
 }
 
 /** A symbolic link of a dataset whose target is not staged. */
@@ -28,6 +30,17 @@ export interface StageProgress {
   bytesDone: number;
   /** The walk is over: files and bytes are final. */
   walked: boolean;
+  /** Present while this is the progress of another process, which stages the same dataset into cache_shared. */
+  waiting?: true;
+}
+
+/** The caller's side of one run. */
+export interface RunOptions {
+  readonly signal: AbortSignal;
+  /** Whether to read the data that is staged already, and fetch the corrupt part again. */
+  readonly verifies: boolean;
+  /** Called about ten times a second, and once at the end. */
+  readonly onProgress: (progress: StageProgress) => void;
 }
 
 /** The dataset is missing, or in a state that forbids the request. The message is ready for the user. */

@@ -111,7 +111,7 @@ export class DiskFaults {
     this.#log.info({ path: this.#path }, "the cache disk responds again");
   }
 
-  /** The pool was restored after its deletion, which explains the faults so far. */
+  /** The pool or a dataset was restored. Its loss explains the faults so far. */
   onRestored(): void {
     this.#readsOff = null;
     this.#writesOff = null;

@@ -16,11 +16,11 @@ export function publicPath(path: string): string {
 export class DirectoryHandle implements Disposable {
   /** The directory's path, for messages. */
   readonly path: string;
-  readonly #fd: number;
+  readonly fd: number;
 
   private constructor(path: string, fd: number) {
     this.path = path;
-    this.#fd = fd;
+    this.fd = fd;
   }
 
   /** @throws a system error: ENOENT, ENOTDIR (also for a symbolic link), ELOOP, ... */
@@ -43,7 +43,7 @@ export class DirectoryHandle implements Disposable {
 
   /** A path to the directory that does not depend on its name. Valid until close(). */
   get self(): string {
-    return `/proc/self/fd/${this.#fd}`;
+    return `/proc/self/fd/${this.fd}`;
   }
 
   /** The path of an entry. */
@@ -52,7 +52,7 @@ export class DirectoryHandle implements Disposable {
   }
 
   stat(): Stats {
-    return fstatSync(this.#fd);
+    return fstatSync(this.fd);
   }
 
   /** Whether the directory was deleted. */
@@ -62,20 +62,20 @@ export class DirectoryHandle implements Disposable {
 
   /** Makes this handle, and every path through it, refer to the directory of `other`. */
   redirectTo(other: DirectoryHandle): void {
-    replace(other.#fd, this.#fd);
+    replace(other.fd, this.fd);
   }
 
   /** Until close(), systemd-tmpfiles skips the directory and all below it, because it is locked (tmpfiles.d(5)). */
   protectFromCleaners(): void {
     try {
-      tryLock(this.#fd, "shared");
+      tryLock(this.fd, "shared");
     } catch {
       // Some network filesystems cannot lock a directory.
     }
   }
 
   close(): void {
-    closeSync(this.#fd);
+    closeSync(this.fd);
   }
 
   [Symbol.dispose](): void {

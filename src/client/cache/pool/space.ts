@@ -255,6 +255,14 @@ export class Space implements Disposable {
     return { missingBytes: bytes - this.#free - headroom, others };
   }
 
+  /** What the filesystem must get free before `bytes` can be reserved. 0: nothing, or a limit forbids them anyway. @throws a system error */
+  async filesystemShortage(bytes: number): Promise<number> {
+    const { unwrittenBytes } = sumOf(await this.#otherPoolsInBackground());
+    const filesystem = filesystemOf(await statfs(this.#directory.path));
+    if (this.usedBytes + bytes > Math.min(this.maxBytes, this.#nodeLimitBytes(filesystem.totalBytes))) return 0;
+    return Math.max(0, bytes + unwrittenBytes + this.#pending - writableBytes(filesystem));
+  }
+
   /** A system call runs in the background. */
   get isBusy(): boolean {
     return this.#isReplenishing || this.#writing !== null;
@@ -276,6 +284,14 @@ export class Space implements Disposable {
     const moved = Math.min(bytes, this.#pending);
     this.#pending -= moved;
     this.#settled += moved;
+  }
+
+  /** Settled bytes have been freed on the disk, and are about to be written again. */
+  unsettle(bytes: number): void {
+    const moved = Math.min(bytes, this.#settled);
+    this.#settled -= moved;
+    this.#pending += moved;
+    this.#unwrittenMax = Math.max(this.#unwrittenMax, this.#pending + this.#free);
   }
 
   /** Reserved bytes will not be written. */
@@ -487,6 +503,11 @@ export class Space implements Disposable {
 /** The bytes of data that the filesystem can take before it reaches its limit. Negative beyond the limit. */
 function writableBytes({ usableBytes, usedBytes }: Filesystem): number {
   return Math.floor((usableBytes * FILESYSTEM_MAX_USED - usedBytes - CONTROL_FILES_BYTES) / (1 + OVERHEAD));
+}
+
+/** The data that the filesystem of `path` can take before it reaches its limit. Negative beyond the limit. @throws a system error */
+export async function writableBytesAt(path: string): Promise<number> {
+  return writableBytes(filesystemOf(await statfs(path)));
 }
 
 function readFilesystem(path: string): Filesystem {

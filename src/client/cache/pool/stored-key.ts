@@ -3,6 +3,7 @@
  * namespaces. Any credentials for those namespaces can derive it, but only with the tenant's wrapped data keys, which a node hands out.
  */
 import { readFileSync } from "node:fs";
+import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { aeskw } from "@noble/ciphers/aes.js";
 import { z } from "zod";
@@ -11,6 +12,7 @@ import type { SealedGrant } from "#client/crypto/grant-keys.ts";
 import { hkdf32 } from "#client/crypto/hmac.ts";
 import type { KeyRing } from "#client/crypto/key-ring.ts";
 import { secretCopy, wrapKey } from "#client/crypto/key-wrap.ts";
+import { codeOf } from "#common/code-of.ts";
 import { POOL_KEY_FILE } from "./pool-key.ts";
 
 /** The placeholder for the namespace of a pool that may hold any. No namespace has this name, so no grant has its key. */
@@ -67,5 +69,15 @@ export function readStoredKey(poolPath: string): StoredKey | null {
     return storedKeySchema.parse(JSON.parse(readFileSync(join(poolPath, POOL_KEY_FILE), "utf8")));
   } catch {
     return null;
+  }
+}
+
+/** Like readStoredKey, off the request loop. @throws a system error other than ENOENT, which says nothing about the key */
+export async function readStoredKeyInBackground(poolPath: string): Promise<StoredKey | null> {
+  try {
+    return storedKeySchema.parse(JSON.parse(await readFile(join(poolPath, POOL_KEY_FILE), "utf8")));
+  } catch (error) {
+    if (error instanceof SyntaxError || error instanceof z.ZodError || codeOf(error) === "ENOENT") return null;
+    throw error;
   }
 }

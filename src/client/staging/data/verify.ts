@@ -1,5 +1,6 @@
 /** Compares images and packs with the block sums in a manifest, and records the stamps of intact images. */
 
+import { stat } from "node:fs/promises";
 import { type FaultKind, faultKind } from "#client/cache/disk/disk-faults.ts";
 import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
@@ -25,7 +26,7 @@ export function blocksIn(arena: BlockArena, bytes: number, cells: readonly numbe
   return cells.map((cell, block) => arena.bytes(cell).subarray(0, lengthOf(blockBytes(bytes, block))));
 }
 
-type Verifier = Pick<StagingDisk, "protection" | "verify">;
+export type Verifier = Pick<StagingDisk, "protection" | "verify">;
 
 /** Reads neighbouring places into the cells, and returns those that fail verification. */
 async function corruptPlaces(
@@ -104,6 +105,18 @@ export async function verifyData(options: VerifyOptions): Promise<void> {
   }
   await window.finish();
   manifest.verifiedIno = Number.POSITIVE_INFINITY;
+}
+
+/** Whether a data file was deleted or truncated, as by a cleaner. It reads no data. @throws as verifyData */
+export async function hasLostFiles({ manifest, files, signal }: VerifyOptions): Promise<boolean> {
+  const pacer = new Pacer(signal);
+  for (const file of manifest.places.files()) {
+    await pacer.pace();
+    const last = manifest.places.lastIn(file);
+    const found = last && (await stat(files.pathOf(manifest.name, last)).catch(() => null));
+    if (last !== null && (found?.size ?? 0) < last.offset + last.bytes) return true;
+  }
+  return false;
 }
 
 /** Reads one image of a manifest. @throws as verifyData */

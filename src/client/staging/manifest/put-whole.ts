@@ -57,7 +57,9 @@ export function putWhole(
   if (xattrSum(xattrs) !== attributes.xattrSum)
     throw new IntegrityError(`inode ${ino}: its extended attributes do not match the inode's generation`);
   const layout = layoutOf(attributes.size, regions);
-  const kind = (attributes.mode & FileType.MASK) === FileType.DIRECTORY ? DataKind.directory : layout.kind;
+  // Images serve passthrough, and datasets that share a pool. A kept pool has neither, and is checked and deleted file by file.
+  const dataKind = manifest.kept !== null && layout.kind === DataKind.image ? DataKind.packed : layout.kind;
+  const kind = (attributes.mode & FileType.MASK) === FileType.DIRECTORY ? DataKind.directory : dataKind;
   // If only the attributes have changed, the image is still valid.
   const same = image !== null && kind === DataKind.image && image.kind === kind && image.generation === attributes.generation;
   const row: InodeRow = {

@@ -4,14 +4,14 @@
 const DEADLINE_TICKS = 10;
 /** Ticks are counted in place of time, so that a suspended process does not blame its disk. */
 const TICK_MS = 500;
-const DEADLINE_MS = DEADLINE_TICKS * TICK_MS;
+export const DISK_DEADLINE_MS = DEADLINE_TICKS * TICK_MS;
 
 /** The call may still use its memory, which must therefore not be used for anything else. */
 export class DiskStallError extends Error {
   override readonly name = "DiskStallError";
 
   constructor() {
-    super(`the cache disk has not responded for ${DEADLINE_MS / 1_000} s`);
+    super(`the cache disk has not responded for ${DISK_DEADLINE_MS / 1_000} s`);
   }
 }
 

@@ -1,0 +1,207 @@
+/** Stages one dataset into a new pool of cache_shared, or into one that an interrupted run has left, and publishes it. */
+import { existsSync } from "node:fs";
+import { rm, stat, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { DiskCache } from "#client/cache/disk/disk-cache.ts";
+import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
+import { StagingError } from "#client/cache/disk/staging-error.ts";
+import type { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
+import { partsOf } from "#client/cache/kept/kept-health.ts";
+import { currentBoot, isFrom, KEPT_FORMAT, type Origin, RECORD_FILE } from "#client/cache/kept/kept-record.ts";
+import { createLocks, PoolHold } from "#client/cache/kept/kept-users.ts";
+import { evictOnDiskOf } from "#client/cache/kept/own-directories.ts";
+import { CHUNK_DIRECTORIES, Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
+import { POOL_KEY_FILE } from "#client/cache/pool/pool-key.ts";
+import { bytesOnDisk, type SpaceLimits } from "#client/cache/pool/space.ts";
+import { wrapPoolKey } from "#client/cache/pool/stored-key.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { Canonical } from "../canonical/canonical.ts";
+import { PoolFiles } from "../data/pool-files.ts";
+import { verifyData } from "../data/verify.ts";
+import { ManifestFiles } from "../datasets.ts";
+import { claimPathIn } from "../fetch/claimed-space.ts";
+import type { FetchDisk } from "../fetch/fetch.ts";
+import { StageRun } from "../fetch/stage-run.ts";
+import type { Place } from "../manifest/chunk-places.ts";
+import { datasetId } from "../manifest/dataset-id.ts";
+import { type DatasetName, Manifest, ManifestError, type Totals } from "../manifest/manifest.ts";
+import { ManifestSpace } from "../manifest/manifest-space.ts";
+import type { StageProgress } from "../reports.ts";
+import type { KeeperOptions } from "./keeper-options.ts";
+import { unlockKept } from "./kept-pool.ts";
+import type { Turn } from "./turn.ts";
+
+/** The directories of a pool, which one that began on a full disk still lacks. */
+const LAYOUT_BYTES = CHUNK_DIRECTORIES * bytesOnDisk(1);
+/** A process that has lost its turn and still runs leaves its pool within this time. */
+const LEAVE_WAIT = { everyMs: 100, timeoutMs: 3_000 };
+
+export interface FillJob {
+  readonly directory: KeptDirectory;
+  readonly origin: Origin;
+  readonly name: DatasetName;
+  readonly turn: Turn;
+  readonly signal: AbortSignal;
+  readonly onProgress: (progress: StageProgress) => void;
+}
+
+export class Fill {
+  readonly #options: KeeperOptions;
+  readonly #job: FillJob;
+  readonly #owner: PoolOwner;
+  readonly #limits: SpaceLimits;
+
+  constructor(options: KeeperOptions, job: FillJob) {
+    const { tenant, cluster } = job.origin;
+    this.#options = options;
+    this.#job = job;
+    this.#owner = { tenant, cluster, mode: "pinned", kind: "mount", mountpoint: null };
+    const { maxBytes, directoryMaxBytes } = options.settings;
+    this.#limits = { maxBytes, nodeLimitBytes: (bytes) => directoryMaxBytes(bytes) - job.directory.finishedBytes };
+  }
+
+  /**
+   * Resolves to a hold on the published pool, or to null if another process has taken over.
+   * @throws StagingError, the signal's reason, and node, disk or transport errors
+   */
+  async run(): Promise<PoolHold | null> {
+    const { directory, origin, turn, signal } = this.#job;
+    const pool = (await this.#resumed()) ?? (await this.#created());
+    let isHopeless = false;
+    let hold: PoolHold | null = null;
+    try {
+      const totals = await this.#stage(pool);
+      const content = { ...totals, parts: await partsOf(pool.path, signal) };
+      // Another staging could otherwise evict the pool as soon as it is published.
+      hold = await PoolHold.open(pool.path);
+      await hold.take();
+      if (await directory.publish(pool, { ...origin, format: KEPT_FORMAT, boot: await currentBoot(), content }, () => turn.isHeld))
+        return hold;
+      await hold.close();
+      return null;
+    } catch (error) {
+      await hold?.close();
+      isHopeless = error instanceof StagingError || error instanceof ManifestError;
+      throw error;
+    } finally {
+      // Once the lock is free, a process that has taken over may resume the pool.
+      if (isHopeless) await directory.delete(pool.path, true).catch(() => undefined);
+      await pool.close({ wipe: false });
+    }
+  }
+
+  /** Adopts the unfinished pool of this dataset. One that cannot be resumed is deleted, even if a suspended process still has it. */
+  async #resumed(): Promise<Pool | null> {
+    const { directory, origin, name, signal } = this.#job;
+    for (const { id, path, state, record } of await directory.list()) {
+      if (state !== "unfinished" || record === null || !isFrom(record, origin)) continue;
+      const key = await unlockKept(path, this.#options.keys).catch(() => null);
+      if (key === null) continue;
+      const manifest = join(path, "staging", datasetId(name, key));
+      if (existsSync(`${manifest}.next`) || existsSync(`${manifest}.manifest`)) {
+        const adopt = (): Promise<Pool | null> => Pool.adopt(directory.build, id, this.#owner, this.#limits).catch(() => null);
+        const pool = await pollUntil(adopt, { ...LEAVE_WAIT, stop: signal });
+        if (pool !== null) {
+          pool.useKey(key);
+          await rm(claimPathIn(path), { force: true });
+          await createLocks(path);
+          return pool;
+        }
+        if (!signal.aborted) await directory.delete(path, true);
+      }
+      key.fill(0);
+    }
+    signal.throwIfAborted();
+    return null;
+  }
+
+  async #created(): Promise<Pool> {
+    const { directory, origin } = this.#job;
+    const { keys } = this.#options;
+    const pool = await Pool.create(directory.build, this.#owner, this.#limits, true);
+    try {
+      const stored = wrapPoolKey(keys, pool.id, { epoch: keys.newestEpoch, namespaces: [origin.namespace] }, pool.key as Uint8Array);
+      await writeFile(join(pool.path, POOL_KEY_FILE), JSON.stringify(stored), { mode: 0o600 });
+      await writeFile(join(pool.path, RECORD_FILE), JSON.stringify({ ...origin, format: KEPT_FORMAT, boot: await currentBoot() }));
+      await createLocks(pool.path);
+      return pool;
+    } catch (error) {
+      await pool.close({ wipe: true });
+      throw error;
+    }
+  }
+
+  /** Leaves the pool with a complete manifest that has no journal. */
+  async #stage(pool: Pool): Promise<Totals> {
+    const { name } = this.#job;
+    const manifests = new ManifestFiles(pool);
+    const id = datasetId(name, pool.key);
+    await manifests.recover(id);
+    if (!manifests.has(id)) {
+      const manifest = (await manifests.openNext(id)) ?? new Manifest(manifests.nextPathOf(id), pool.key, "next", name);
+      await this.#fetch(pool, manifest);
+      manifests.putNext(id);
+    }
+    await manifests.destroyNext(id);
+    const finished = new Manifest(manifests.pathOf(id), pool.key, "reader");
+    finished.close();
+    return finished.totals;
+  }
+
+  /** Completes and closes the manifest. */
+  async #fetch(pool: Pool, manifest: Manifest): Promise<void> {
+    const { node, keys, arena, get, mount, log } = this.#options;
+    const { origin, name, signal, onProgress } = this.#job;
+    const own = new DiskCache({ pool, mode: "pinned", arena, askPool: async () => NOTHING_YIELDED, log });
+    const freeSpace = (bytes: number): Promise<boolean> => this.#freeSpace(pool, bytes);
+    const manifestSpace = new ManifestSpace(manifest.file, pool.space, freeSpace);
+    const { id, filesPath } = pool;
+    manifest.kept = { id, filesPath, key: pool.key as Uint8Array, protection: own.protection, isHeld: true, hold() {}, report() {} };
+    // The blocks that the mount has read come from its own pool.
+    const local = mount?.disk ?? own;
+    const disk: FetchDisk = {
+      protection: own.protection,
+      protect: (runs) => own.protect(runs),
+      has: (...block) => local.has(...block),
+      read: (...block) => local.read(...block),
+      discard: (ref) => local.discard(ref),
+      closeStaged: (path) => local.closeStaged(path),
+    };
+    const canonical = new Canonical(node, keys.namespace(origin.namespace), signal, name.namespace);
+    const discard = (place: Place): void => void manifest.places.delete(place);
+    const common = { manifest, canonical, files: new PoolFiles(filesPath), arena, signal };
+    const verifyReused = async (): Promise<void> => {
+      await verifyData({ ...common, disk: own, onFault: (kind, detail) => own.onFault(kind, detail), onCorrupt: discard });
+      mount?.serveChunksOf(manifest);
+    };
+    try {
+      const sources = { get, previous: null, complete: [], mounted: null };
+      const space = { space: pool.space, manifestSpace, freeSpace, claimPath: claimPathIn(pool.path) };
+      await new StageRun({ ...common, ...sources, ...space, disk, discard, verifyReused, onProgress }).run();
+      manifest.complete(new Date().toISOString());
+      manifest.checkpoint();
+    } finally {
+      manifest.close();
+      manifestSpace.settle();
+      await own.close();
+    }
+  }
+
+  /** Takes the space of unpinned data in the mount's cache_dir, and then that of unused kept pools. */
+  async #freeSpace(pool: Pool, bytes: number): Promise<boolean> {
+    const { directory } = this.#job;
+    const { mount, log } = this.#options;
+    const { space } = pool;
+    if (space.usedBytes + bytes > space.maxBytes) return false;
+    const isOnSameDisk = mount !== null && (await stat(mount.poolPath).catch(() => null))?.dev === directory.build.handle.stat().dev;
+    if (isOnSameDisk && (await space.filesystemShortage(bytes)) > 0) await mount.disk.freeSpace(bytes);
+    for (;;) {
+      const { missingBytes } = await space.shortage(bytes + (space.hasLayout ? 0 : LAYOUT_BYTES));
+      if (missingBytes <= 0) return true;
+      let deleted = await directory.evict(missingBytes);
+      if (deleted.length === 0) deleted = await evictOnDiskOf(directory.path, await space.filesystemShortage(bytes), null);
+      if (deleted.length === 0) return false;
+      log.info({ pools: deleted.length }, "deleted unused kept pools for their space");
+    }
+  }
+}

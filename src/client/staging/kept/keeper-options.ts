@@ -1,0 +1,34 @@
+/** The parts of a client that kept pools use. */
+import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { Origin } from "#client/cache/kept/kept-record.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import type { Logger } from "#common/log.ts";
+import type { AnyCalls } from "../any-calls.ts";
+import type { Manifest } from "../manifest/manifest.ts";
+
+export interface KeptSettings {
+  /** cache_shared. */
+  readonly path: string;
+  /** Has a node confirm that the client's credentials may read its snapshot. null: the snapshot is gone. @throws NodeError, TransportError */
+  readonly origin: () => Promise<Origin | null>;
+  /** The limit of one pool. */
+  readonly maxBytes: number;
+  /** The limit of all pools together, for a filesystem of this size. */
+  readonly directoryMaxBytes: (filesystemBytes: number) => number;
+  /** How long an unused pool is kept. */
+  readonly ttlMs: number;
+}
+
+export interface KeeperOptions {
+  readonly settings: KeptSettings;
+  readonly node: AnyCalls;
+  readonly keys: KeyRing;
+  readonly arena: BlockArena;
+  /** Fetches blocks from the node, and decrypts and verifies them. */
+  readonly get: (ref: ChunkRef, first: number, cells: readonly number[]) => Promise<void>;
+  /** The mount that stages, or null. */
+  readonly mount: { readonly poolPath: string; readonly disk: StagingDisk; serveChunksOf(unfinished: Manifest): void } | null;
+  readonly log: Logger;
+}

@@ -1,0 +1,164 @@
+/** The kept datasets that a mount serves. It only reads them, and its wipes only close them. */
+import { setTimeout as sleep } from "node:timers/promises";
+import { withTimeout } from "#common/async/timeout.ts";
+import { DiskStallError } from "#common/process/system/stall-watch.ts";
+import { isReadOverdue } from "#ffi/libc/timed-read.ts";
+import type { DatasetName, Manifest, ManifestError } from "../manifest/manifest.ts";
+import type { RunOptions, StagedDataset, StageProgress } from "../reports.ts";
+import type { ServedDatasets } from "../serve/served-datasets.ts";
+import type { StagingOptions } from "../staging-options.ts";
+import { Keeper, type KeptDataset } from "./keeper.ts";
+import type { KeptSettings } from "./keeper-options.ts";
+
+/** How long a mount's start waits for the pools, and its end for the note of their last use. A hung disk must block neither. */
+const DISK_WAIT_MS = 3_000;
+/** How often a mount looks whether a hung disk responds again. */
+const HUNG_POLL_MS = 500;
+
+export class KeptDatasets {
+  readonly #options: StagingOptions;
+  readonly #served: ServedDatasets;
+  readonly #keeper: Keeper;
+  /** By the dataset's path. */
+  readonly #datasets = new Map<string, KeptDataset>();
+  readonly #running = new Map<string, StageProgress | null>();
+  /** The paths that this mount has released, or has staged into its own pool. */
+  readonly #shunned = new Set<string>();
+  /** Aborted by closeAll(). */
+  #closing = new AbortController();
+  /** Whether the directory may have pools that the mount should serve, and has not opened. */
+  #isDue = true;
+
+  constructor(options: StagingOptions, settings: KeptSettings, served: ServedDatasets) {
+    const { pool, disk } = options;
+    this.#options = options;
+    this.#served = served;
+    served.onKeptFailed = (error) => this.#onFailed(error);
+    const mount = { poolPath: pool.path, disk, serveChunksOf: (manifest: Manifest) => served.serveChunksOf(manifest) };
+    this.#keeper = new Keeper({ ...options, settings, mount });
+  }
+
+  /** Serves the pools of the snapshot, unless it does already. Call it at the start and after each reconnect. Never rejects. */
+  async serveAll(): Promise<void> {
+    if (!this.#isDue) return;
+    this.#isDue = false;
+    const { signal } = this.#closing;
+    const serving = this.#keeper.openAll().then(
+      (found) => {
+        for (const dataset of found.toSorted((a, b) => Number(b.manifest.isIntact) - Number(a.manifest.isIntact))) {
+          const path = dataset.manifest.name.inNamespace;
+          if (signal.aborted || this.#datasets.has(path) || this.#shunned.has(path)) dataset.manifest.close();
+          else this.#add(dataset);
+        }
+      },
+      (err: unknown) => {
+        this.#options.log.info({ err }, "the kept pools are not used until a node has accepted the credentials");
+        this.#isDue ||= !signal.aborted;
+      },
+    );
+    await withTimeout(serving, DISK_WAIT_MS);
+  }
+
+  #add(dataset: KeptDataset): void {
+    const { pool, manifest } = dataset;
+    this.#remove(manifest.name.inNamespace);
+    this.#datasets.set(manifest.name.inNamespace, dataset);
+    pool.onHeld = () => {
+      if (manifest.closed.aborted) return;
+      if (pool.isGone) this.#remove(manifest.name.inNamespace);
+      else this.#served.calls.staged(manifest.name.namespace).onDatasetsChange();
+    };
+    this.#served.add(manifest);
+  }
+
+  #remove(path: string): void {
+    const dataset = this.#datasets.get(path);
+    this.#datasets.delete(path);
+    if (dataset !== undefined) this.#served.remove(dataset.manifest);
+  }
+
+  /** Resolves to false if the dataset must go into the mount's own pool. @throws as Keeper.obtain */
+  async stage(name: DatasetName, options: RunOptions): Promise<boolean> {
+    const path = name.inNamespace;
+    const onProgress = (progress: StageProgress): void => {
+      this.#running.set(path, progress);
+      options.onProgress(progress);
+    };
+    // A corrupt pool that only this mount holds can then make room for its replacement.
+    if (this.#datasets.get(path)?.manifest.isIntact === false) this.#remove(path);
+    this.#running.set(path, null);
+    const found = await this.#keeper.obtain(name, { ...options, onProgress }).finally(() => this.#running.delete(path));
+    if (found === null) return false;
+    const before = this.#datasets.get(path);
+    // Serving it anew would empty the kernel's cache.
+    const isServed = before?.pool.id === found.pool.id && before.pool.isHeld && before.manifest.isIntact;
+    if (isServed || options.signal.aborted) found.manifest.close();
+    options.signal.throwIfAborted();
+    if (!isServed) this.#add(found);
+    this.#shunned.delete(path);
+    this.#options.disk.onPoolRestored();
+    const { files, bytes } = found.manifest.totals;
+    options.onProgress({ files, bytes, filesDone: files, bytesDone: bytes, walked: true });
+    return true;
+  }
+
+  isStaging(path: string): boolean {
+    return this.#running.has(path);
+  }
+
+  /** Stops serving a dataset until it is staged again. */
+  release(path: string): void {
+    this.#shunned.add(path);
+    this.#remove(path);
+  }
+
+  #onFailed({ manifest, message }: ManifestError): void {
+    const { disk } = this.#options;
+    const dataset = this.#datasets.get(manifest.name.inNamespace);
+    if (dataset?.manifest !== manifest) return;
+    this.#datasets.delete(manifest.name.inNamespace);
+    if (isReadOverdue()) {
+      disk.onFault("timeout", new DiskStallError().message);
+      void this.#serveWhenResponsive();
+    } else if (!dataset.pool.isGone) {
+      disk.onFault("crc", message);
+      dataset.pool.report();
+    }
+  }
+
+  async #serveWhenResponsive(): Promise<void> {
+    const { signal } = this.#closing;
+    while (isReadOverdue() && !signal.aborted) await sleep(HUNG_POLL_MS, undefined, { ref: false });
+    if (signal.aborted) return;
+    this.#isDue = true;
+    await this.serveAll();
+  }
+
+  get isEmpty(): boolean {
+    return this.#datasets.size === 0;
+  }
+
+  /** The datasets that are being staged, and those in use. */
+  list(): StagedDataset[] {
+    const held = [...this.#datasets].filter(([path, { pool }]) => pool.isHeld && !this.#running.has(path));
+    return [
+      ...held.map(([path, { pool, manifest }]): StagedDataset => {
+        const { totals, stagedAt, isIntact } = manifest;
+        return { path, state: isIntact ? "complete" : "incomplete", ...totals, stagedAt, keptPool: pool.id };
+      }),
+      ...[...this.#running].map(([path, progress]): StagedDataset => {
+        return { path, state: "staging", files: progress?.files ?? 0, bytes: progress?.bytes ?? 0, stagedAt: null };
+      }),
+    ];
+  }
+
+  /** Stops serving all datasets. With `isPause`, the next serveAll() opens them again. */
+  async closeAll(isPause: boolean): Promise<void> {
+    this.#closing.abort();
+    this.#closing = new AbortController();
+    this.#isDue = isPause;
+    const datasets = [...this.#datasets];
+    for (const [path] of datasets) this.#remove(path);
+    await withTimeout(Promise.all(datasets.map(([, { pool }]) => pool.close())), DISK_WAIT_MS);
+  }
+}
