@@ -21,7 +21,7 @@ import { printable } from "#common/process/printable.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { progressText, RateMeter } from "./progress.ts";
-import { countdown } from "./stage-into.ts";
+import { countdown, warnOfCorruptKept } from "./stage-into.ts";
 import { warnOfUnstagedLinks } from "./unstaged-links.ts";
 
 export interface KeepOrder {
@@ -61,8 +61,7 @@ export async function stageToKeep(order: KeepOrder): Promise<void> {
     });
     await (jobDirectory === null ? lendUntil(pool.path, client.expiry.end) : linkForJob(pool.path, jobDirectory));
     const { files, bytes } = manifest.totals;
-    if (!manifest.isIntact)
-      say(`warning: ${path}: its kept pool is corrupt, and running jobs hold the space for a new one; the rest comes from a node`);
+    if (!manifest.isIntact) warnOfCorruptKept(path);
     if (process.stderr.isTTY) say(`staged ${path}: ${counted(files, "file")}, ${humanBytes(bytes)}`);
     process.stdout.write(`${pool.path}\n`);
   }

@@ -20,6 +20,11 @@ export function countdown(timeoutMs: number | null, fromMs?: number): () => numb
   };
 }
 
+export function warnOfCorruptKept(path: string): void {
+  const cause = "its kept pool is corrupt, and running jobs hold the space for a new one";
+  process.stderr.write(`kiseki: warning: ${printable(path)}: ${cause}; the corrupt part is read from the nodes\n`);
+}
+
 export interface StageIntoOptions {
   readonly timeoutMs: number | null;
   readonly stop: AbortSignal;
@@ -58,6 +63,7 @@ export async function stageInto(
       } else if (event.type === "done") {
         line[Symbol.dispose]();
         warnOfUnstagedLinks(path, reached?.unstagedLinks);
+        if (event.dataset.keptPool !== undefined && event.dataset.state === "incomplete") warnOfCorruptKept(path);
         if (!verify || event.verified === true) return event.dataset;
         const remedy = "upgrade it with kiseki mount --replace, and repeat the command";
         throw new CommandError(

@@ -70,8 +70,10 @@ export class FailingDisk {
   readonly path: string;
   readonly #device: string;
   readonly #faults: string;
+  readonly #server: Bun.Subprocess;
 
-  private constructor(path: string, device: string, faults: string) {
+  private constructor(path: string, device: string, faults: string, server: Bun.Subprocess) {
+    this.#server = server;
     this.path = path;
     this.#device = device;
     this.#faults = faults;
@@ -97,7 +99,7 @@ export class FailingDisk {
       if (performance.now() > deadline) throw new Error("the failing disk did not start in time");
       await Bun.sleep(START_POLL_MS);
     }
-    const disk = new FailingDisk(mountDirectory(directory, "disk"), device, faults);
+    const disk = new FailingDisk(mountDirectory(directory, "disk"), device, faults, child);
     await disk.#mount();
     return disk;
   }
@@ -108,7 +110,14 @@ export class FailingDisk {
     this.#tell(ranges.map(({ first, end }) => `${what.charAt(0)} ${first} ${end}\n`).join(""));
   }
 
+  /** No request gets a response until heal(). */
+  hang(): void {
+    declareFault();
+    this.#server.kill("SIGSTOP");
+  }
+
   heal(): void {
+    this.#server.kill("SIGCONT");
     this.#tell("");
   }
 

@@ -21,7 +21,7 @@ const OF_SLOW_MACHINE = [
   "the metadata disk is nearly full",
 ];
 /** The cause of any line about a request that a slow peer has let expire. */
-const TIMEOUT = /(did not respond( to hello)?|no response) within \d+ ms/;
+const TIMEOUT = /(did not respond( to hello)?|no response) within \d+ m?s/;
 /** A timeout is no excuse for these: an application has seen an error, or the timeout may have ended a deadlock. */
 const DESPITE_TIMEOUT = ["operation failed", "cut off a client"];
 

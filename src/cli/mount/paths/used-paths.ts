@@ -16,7 +16,7 @@ export interface UsedPath {
 }
 
 export function usedPaths(config: MountConfig, places: PathPlaces): UsedPath[] {
-  const { cacheDir, pidFile, holder, httpTokenPath, httpCertificatePath } = config;
+  const { cacheDir, cacheShared = null, pidFile, holder, httpTokenPath, httpCertificatePath } = config;
   const runtime = likelyRuntimeDirectory(places);
   const disableRuntime = (): Partial<MountConfig> => {
     avoidRuntimeDirectory();
@@ -24,6 +24,7 @@ export function usedPaths(config: MountConfig, places: PathPlaces): UsedPath[] {
   };
   const all: (Omit<UsedPath, "path"> & { readonly path: string | null })[] = [
     { name: "cache_dir", path: cacheDir, changes: cacheDir, disable: () => ({ cacheDir: "", cacheL2MaxBytes: 0, cachePoolId: null }) },
+    { name: "cache_shared", path: cacheShared, changes: null, disable: () => ({ cacheShared: null }) },
     { name: "pid_file", path: pidFile, changes: pidFile && dirname(pidFile), disable: () => ({ pidFile: null }) },
     { name: "holder", path: holder, changes: null, disable: () => ({ holder: null }) },
     { name: "http_token_file", path: httpTokenPath, changes: null, disable: () => ({ httpAddress: null }) },

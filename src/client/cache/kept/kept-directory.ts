@@ -4,7 +4,7 @@
  *     <cache_shared>/      0711. Other users cannot list it, so they reach only the pools whose random id they were given
  *         <id>/            a kept pool: kept-record.ts
  *         <id>.report      see kept-health.ts
- *         build/           an ordinary cache directory with the pools that are being filled, and their turns (turn.ts)
+ *         build/           an ordinary cache directory with the pools that are being filled, and their locks (staging/kept/dataset-lock.ts)
  *             .deleted/    the pools that are being deleted
  *
  * A pool enters and leaves the directory by a rename under build/node.lock.

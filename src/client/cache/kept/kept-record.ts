@@ -21,7 +21,7 @@ export const KEPT_FORMAT = 1;
 export const RECORD_FILE = "kept.json";
 
 /** The snapshot that a pool was staged from. */
-export const originSchema = z.object({
+const originSchema = z.object({
   cluster: z.string(),
   /** A hash of the CA that vouched for the nodes. A job brings its own credentials, in which the other names could be forged. */
   authority: z.string(),

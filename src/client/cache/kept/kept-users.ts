@@ -59,16 +59,17 @@ export async function linkForJob(poolPath: string, jobDirectory: string): Promis
 
 /** One process's lock on a pool. Only open() and close() can wait for the disk. */
 export class PoolHold {
+  /** Whether this user owns the pool. */
+  readonly isOwner: boolean;
   readonly #poolPath: string;
   readonly #file: FileHandle;
-  readonly #isOwner: boolean;
   #holding: Promise<boolean> | null = null;
   #isClosed = false;
 
   private constructor(poolPath: string, file: FileHandle, isOwner: boolean) {
     this.#poolPath = poolPath;
     this.#file = file;
-    this.#isOwner = isOwner;
+    this.isOwner = isOwner;
   }
 
   /** @throws a system error */
@@ -89,7 +90,7 @@ export class PoolHold {
   /** Resolves to false if the pool was deleted first. Another user can keep the lock from us, which then protects the pool as well. */
   take(): Promise<boolean> {
     this.#holding ??= pollUntil(() => this.#isClosed || tryLock(this.#file.fd, "shared"), LOCK_WAIT).then(() => {
-      if (this.#isOwner) void noteUse(this.#poolPath);
+      if (this.isOwner) void noteUse(this.#poolPath);
       return !this.isGone;
     });
     return this.#holding;
@@ -97,7 +98,7 @@ export class PoolHold {
 
   async close(): Promise<void> {
     this.#isClosed = true;
-    if (this.isTaken && this.#isOwner) await noteUse(this.#poolPath);
+    if (this.isTaken && this.isOwner) await noteUse(this.#poolPath);
     await this.#file.close();
   }
 }

@@ -1,7 +1,10 @@
 /** Stages one dataset into a new pool of cache_shared, or into one that an interrupted run has left, and publishes it. */
+
+import { SQLiteError } from "bun:sqlite";
 import { existsSync } from "node:fs";
 import { rm, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
 import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
 import { StagingError } from "#client/cache/disk/staging-error.ts";
@@ -27,20 +30,21 @@ import { datasetId } from "../manifest/dataset-id.ts";
 import { type DatasetName, Manifest, ManifestError, type Totals } from "../manifest/manifest.ts";
 import { ManifestSpace } from "../manifest/manifest-space.ts";
 import type { StageProgress } from "../reports.ts";
+import type { DatasetLock } from "./dataset-lock.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 import { unlockKept } from "./kept-pool.ts";
-import type { Turn } from "./turn.ts";
+import { arePacksIntact, readAllRecords } from "./verify-kept.ts";
 
 /** The directories of a pool, which one that began on a full disk still lacks. */
 const LAYOUT_BYTES = CHUNK_DIRECTORIES * bytesOnDisk(1);
-/** A process that has lost its turn and still runs leaves its pool within this time. */
+/** A process that has lost its lock and still runs leaves its pool within this time. */
 const LEAVE_WAIT = { everyMs: 100, timeoutMs: 3_000 };
 
 export interface FillJob {
   readonly directory: KeptDirectory;
   readonly origin: Origin;
   readonly name: DatasetName;
-  readonly turn: Turn;
+  readonly lock: DatasetLock;
   readonly signal: AbortSignal;
   readonly onProgress: (progress: StageProgress) => void;
 }
@@ -65,26 +69,36 @@ export class Fill {
    * @throws StagingError, the signal's reason, and node, disk or transport errors
    */
   async run(): Promise<PoolHold | null> {
-    const { directory, origin, turn, signal } = this.#job;
-    const pool = (await this.#resumed()) ?? (await this.#created());
+    const resumed = await this.#resumed();
+    try {
+      if (resumed !== null) return await this.#finish(resumed, true);
+    } catch (error) {
+      if (!(error instanceof ManifestError || error instanceof SQLiteError)) throw error;
+      this.#options.log.info({ err: error }, "an interrupted staging has left a corrupt pool, so it starts again");
+    }
+    return await this.#finish(await this.#created(), false);
+  }
+
+  async #finish(pool: Pool, isResumed: boolean): Promise<PoolHold | null> {
+    const { directory, origin, lock, signal } = this.#job;
     let isHopeless = false;
     let hold: PoolHold | null = null;
     try {
-      const totals = await this.#stage(pool);
+      const totals = await this.#stage(pool, isResumed);
       const content = { ...totals, parts: await partsOf(pool.path, signal) };
       // Another staging could otherwise evict the pool as soon as it is published.
       hold = await PoolHold.open(pool.path);
       await hold.take();
-      if (await directory.publish(pool, { ...origin, format: KEPT_FORMAT, boot: await currentBoot(), content }, () => turn.isHeld))
+      if (await directory.publish(pool, { ...origin, format: KEPT_FORMAT, boot: await currentBoot(), content }, () => lock.isHeld))
         return hold;
       await hold.close();
       return null;
     } catch (error) {
       await hold?.close();
-      isHopeless = error instanceof StagingError || error instanceof ManifestError;
+      // Unlike a timeout or an outage, these would fail the next attempt too.
+      isHopeless = error instanceof StagingError || error instanceof ManifestError || error instanceof SQLiteError;
       throw error;
     } finally {
-      // Once the lock is free, a process that has taken over may resume the pool.
       if (isHopeless) await directory.delete(pool.path, true).catch(() => undefined);
       await pool.close({ wipe: false });
     }
@@ -132,20 +146,25 @@ export class Fill {
   }
 
   /** Leaves the pool with a complete manifest that has no journal. */
-  async #stage(pool: Pool): Promise<Totals> {
-    const { name } = this.#job;
+  async #stage(pool: Pool, isResumed: boolean): Promise<Totals> {
+    const { name, signal } = this.#job;
     const manifests = new ManifestFiles(pool);
     const id = datasetId(name, pool.key);
     await manifests.recover(id);
-    if (!manifests.has(id)) {
-      const manifest = (await manifests.openNext(id)) ?? new Manifest(manifests.nextPathOf(id), pool.key, "next", name);
-      await this.#fetch(pool, manifest);
+    const wasFinished = manifests.has(id);
+    if (!wasFinished) {
+      await this.#fetch(pool, (await manifests.openNext(id)) ?? new Manifest(manifests.nextPathOf(id), pool.key, "next", name));
       manifests.putNext(id);
     }
     await manifests.destroyNext(id);
-    const finished = new Manifest(manifests.pathOf(id), pool.key, "reader");
-    finished.close();
-    return finished.totals;
+    using opened = new DisposableStack();
+    const manifest = opened.adopt(new Manifest(manifests.pathOf(id), pool.key, "reader"), (open) => open.close());
+    // The disk may have lost unsynced writes since the interruption, and the pool's checksums would then vouch for the loss.
+    if (isResumed) await readAllRecords(manifest, signal);
+    const protection = opened.adopt(protectionOf(pool), destroyBlockKey);
+    if (wasFinished && !(await arePacksIntact(this.#options, { protection, filesPath: pool.filesPath }, manifest, signal)))
+      throw new ManifestError(manifest, `${pool.filesPath}: a block fails its checksum`);
+    return manifest.totals;
   }
 
   /** Completes and closes the manifest. */

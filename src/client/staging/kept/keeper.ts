@@ -6,24 +6,20 @@ import { KEPT_ID_PATTERN, KeptDirectory } from "#client/cache/kept/kept-director
 import { clearReport, markCorrupt, matchChecksums } from "#client/cache/kept/kept-health.ts";
 import { KEPT_FORMAT, type Origin } from "#client/cache/kept/kept-record.ts";
 import { noteDirectory } from "#client/cache/kept/own-directories.ts";
-import { blocksOf } from "#client/crypto/block-protection.ts";
 import { KeyLabel } from "#client/crypto/epoch-keys.ts";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
-import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { isReadOverdue } from "#ffi/libc/timed-read.ts";
 import { abortable } from "../canonical/abortable.ts";
-import { Canonical } from "../canonical/canonical.ts";
-import { PoolFiles } from "../data/pool-files.ts";
-import { type Verifier, verifyData } from "../data/verify.ts";
 import { datasetId } from "../manifest/dataset-id.ts";
 import type { DatasetName, Manifest } from "../manifest/manifest.ts";
 import type { RunOptions, StageProgress } from "../reports.ts";
+import { DatasetLock } from "./dataset-lock.ts";
 import { Fill } from "./fill.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 import { DeadPoolError, KeptPool } from "./kept-pool.ts";
-import { Turn } from "./turn.ts";
+import { arePacksIntact } from "./verify-kept.ts";
 
 /** Errors that say nothing about a pool's data. */
 const PASSING_CODES: readonly unknown[] = ["EMFILE", "ENFILE", "ENOMEM"];
@@ -78,31 +74,34 @@ export class Keeper {
     const intact = options.verifies ? null : await this.#find(origin, name, directory, async ({ manifest }) => manifest.isIntact);
     for (let found = intact; ; ) {
       if (found !== null) return found;
-      await using turn = await Turn.take(directory.build, this.#turnName(request), { ...options, isConnected: () => node.connected });
-      found = await this.#obtainInTurn(request, turn);
+      await using lock = await DatasetLock.take(directory.build, this.#lockName(request), {
+        ...options,
+        isConnected: () => node.connected,
+      });
+      found = await this.#obtainLocked(request, lock);
     }
   }
 
   /** Returns null if another process has taken over. */
-  async #obtainInTurn(request: Request, turn: Turn): Promise<KeptDataset | null> {
+  async #obtainLocked(request: Request, lock: DatasetLock): Promise<KeptDataset | null> {
     const { directory, origin, name } = request;
-    const signal = AbortSignal.any([request.signal, turn.lost]);
+    const signal = AbortSignal.any([request.signal, lock.lost]);
     const onProgress = (progress: StageProgress): void => {
-      turn.progress = progress;
+      lock.progress = progress;
       request.onProgress(progress);
     };
     try {
       const found = await this.#find(origin, name, directory, (dataset) => this.#checkAsOwner(dataset, { ...request, signal }));
       if (found !== null) return found;
       await directory.expire(this.#options.settings.ttlMs);
-      const hold = await new Fill(this.#options, { ...request, turn, signal, onProgress }).run();
+      const hold = await new Fill(this.#options, { ...request, lock, signal, onProgress }).run();
       if (hold === null) return null;
       const staged = await this.#find(origin, name, directory, async ({ manifest }) => manifest.isIntact).finally(() => hold.close());
       if (staged === null)
         throw new Error(`${name.path}: its kept pool cannot be read right after staging; check the disk of ${directory.path}`);
       return staged;
     } catch (error) {
-      if (!request.signal.aborted && !turn.isHeld) return null;
+      if (!request.signal.aborted && !lock.isHeld) return null;
       // Running jobs hold the space of a corrupt pool, which is still better than none.
       const corrupt = error instanceof CacheCapacityExceeded ? await this.#find(origin, name, directory, async () => true) : null;
       if (corrupt === null) throw error;
@@ -111,7 +110,7 @@ export class Keeper {
   }
 
   /** A name that all clients of the snapshot derive, and that reveals no path. */
-  #turnName({ origin, name }: Request): string {
+  #lockName({ origin, name }: Request): string {
     const { keys } = this.#options;
     const key = keys.derive(KeyLabel.record, origin.namespace, keys.newestEpoch);
     const id = datasetId({ namespace: JSON.stringify([KEPT_FORMAT, origin]), inNamespace: name.inNamespace }, key);
@@ -130,7 +129,7 @@ export class Keeper {
       let dataset: KeptDataset | null = null;
       let isAccepted = false;
       try {
-        if (pool.has(name) && (await pool.take())) dataset = await this.#read(pool, directory !== null);
+        if (pool.has(name) && (await pool.take())) dataset = await this.#read(pool);
         isAccepted = dataset !== null && (await accepts(dataset));
         if (isAccepted) return dataset;
       } finally {
@@ -157,16 +156,17 @@ export class Keeper {
   }
 
   /** Opens a pool's manifest, or closes the pool. */
-  async #read(pool: KeptPool, isOwner = false): Promise<KeptDataset | null> {
+  async #read(pool: KeptPool): Promise<KeptDataset | null> {
     try {
       const health = await pool.health();
       const manifest = await pool.openManifest();
-      manifest.isIntact = health === "intact";
+      // A report makes the owner's jobs stage the dataset, which verifies it. It must not make other users' jobs fetch their own copy.
+      manifest.isIntact = health === "intact" || (health === "reported" && !pool.isOwn);
       return { pool, manifest };
     } catch (error) {
       if (!pool.isGone) this.#warn(error);
       if (!isReadOverdue() && !PASSING_CODES.includes(codeOf(error))) {
-        if (isOwner) await markCorrupt(pool.path).catch(() => undefined);
+        if (pool.isOwn) await markCorrupt(pool.path).catch(() => undefined);
         else pool.report();
       }
       await pool.close();
@@ -181,38 +181,24 @@ export class Keeper {
     warnAtStartup(message);
   }
 
-  /** A report proves nothing, so the owner verifies the pool before it replaces it. */
+  /** Like #isSound, and records the result for later jobs. */
   async #checkAsOwner(dataset: KeptDataset, options: RunOptions): Promise<boolean> {
     const { pool, manifest } = dataset;
-    const health = await pool.health();
-    if (health === "corrupt") return false;
-    manifest.isIntact = await this.#isSound(dataset, { ...options, verifies: options.verifies || health === "reported" });
+    manifest.isIntact = await this.#isSound(dataset, options);
     await (manifest.isIntact ? clearReport(pool.path) : markCorrupt(pool.path));
     if (!manifest.isIntact) this.#options.log.warn({ path: manifest.name.path }, "a kept pool is corrupt, and is staged again");
     return manifest.isIntact;
   }
 
-  /** With `verifies`, it reads all of the pool, and reports a fault. @throws the signal's reason */
+  /** A report proves nothing, so this reads all of a reported pool. @throws the signal's reason */
   async #isSound({ pool, manifest }: KeptDataset, { verifies, signal }: RunOptions): Promise<boolean> {
-    if (!verifies) return manifest.isIntact;
-    const { node, keys, arena } = this.#options;
-    const { protection } = pool;
-    const disk: Verifier = {
-      protection,
-      verify: (run, sums) => protection.verify(run.id, run.firstBlock, blocksOf(arena.memory, run), sums),
-    };
-    const canonical = new Canonical(node, keys.namespace(namespaceOf(manifest.name.namespace)), signal, manifest.name.namespace);
-    const fault = new AbortController();
-    const onFault = (): void => fault.abort();
-    const options = { manifest, canonical, disk, arena, files: new PoolFiles(pool.filesPath), onFault, onCorrupt: onFault };
+    const health = await pool.health();
+    if (health === "corrupt" || (health === "intact" && !verifies)) return health === "intact";
     const isSound = await matchChecksums(pool.path, pool.parts, signal)
-      .then(async (matches) => {
-        if (matches) await verifyData({ ...options, signal: AbortSignal.any([signal, fault.signal]) });
-        return matches && !fault.signal.aborted;
-      })
+      .then((matches) => matches && arePacksIntact(this.#options, pool, manifest, signal))
       .catch(() => false);
     signal.throwIfAborted();
-    if (!isSound) pool.report();
+    if (!isSound && !pool.isOwn) pool.report();
     return isSound;
   }
 }

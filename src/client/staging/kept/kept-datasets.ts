@@ -40,7 +40,7 @@ export class KeptDatasets {
 
   /** Serves the pools of the snapshot, unless it does already. Call it at the start and after each reconnect. Never rejects. */
   async serveAll(): Promise<void> {
-    if (!this.#isDue) return;
+    if (!this.#isDue || !this.#options.node.connected) return;
     this.#isDue = false;
     const { signal } = this.#closing;
     const serving = this.#keeper.openAll().then(
@@ -80,17 +80,11 @@ export class KeptDatasets {
   /** Resolves to false if the dataset must go into the mount's own pool. @throws as Keeper.obtain */
   async stage(name: DatasetName, options: RunOptions): Promise<boolean> {
     const path = name.inNamespace;
-    const onProgress = (progress: StageProgress): void => {
-      this.#running.set(path, progress);
-      options.onProgress(progress);
-    };
-    // A corrupt pool that only this mount holds can then make room for its replacement.
-    if (this.#datasets.get(path)?.manifest.isIntact === false) this.#remove(path);
     this.#running.set(path, null);
-    const found = await this.#keeper.obtain(name, { ...options, onProgress }).finally(() => this.#running.delete(path));
+    const found = await this.#obtain(name, options).finally(() => this.#running.delete(path));
     if (found === null) return false;
     const before = this.#datasets.get(path);
-    // Serving it anew would empty the kernel's cache.
+    // Serving it again would empty the kernel's cache.
     const isServed = before?.pool.id === found.pool.id && before.pool.isHeld && before.manifest.isIntact;
     if (isServed || options.signal.aborted) found.manifest.close();
     options.signal.throwIfAborted();
@@ -100,6 +94,22 @@ export class KeptDatasets {
     const { files, bytes } = found.manifest.totals;
     options.onProgress({ files, bytes, filesDone: files, bytesDone: bytes, walked: true });
     return true;
+  }
+
+  async #obtain(name: DatasetName, options: RunOptions): Promise<KeptDataset | null> {
+    const path = name.inNamespace;
+    const onProgress = (progress: StageProgress): void => {
+      this.#running.set(path, progress);
+      options.onProgress(progress);
+    };
+    const found = await this.#keeper.obtain(name, { ...options, onProgress });
+    const served = this.#datasets.get(path);
+    if (found?.manifest.isIntact !== false || served?.pool.isHeld !== true) return found;
+    // A corrupt pool has the space for its replacement, and this mount may be its only user.
+    found.manifest.close();
+    this.#remove(path);
+    await Promise.all([found.pool.close(), served.pool.close()]);
+    return await this.#keeper.obtain(name, { ...options, onProgress });
   }
 
   isStaging(path: string): boolean {

@@ -114,6 +114,10 @@ export class KeptPool implements KeptHome {
     return this.#hold.isTaken;
   }
 
+  get isOwn(): boolean {
+    return this.#hold.isOwner;
+  }
+
   get isGone(): boolean {
     return this.#hold.isGone;
   }

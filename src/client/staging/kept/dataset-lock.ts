@@ -25,7 +25,7 @@ const progressSchema = z.object({
   walked: z.boolean(),
 });
 
-export interface TurnOptions {
+export interface LockOptions {
   readonly signal: AbortSignal;
   /** Whether this process has a node. */
   readonly isConnected: () => boolean;
@@ -34,7 +34,7 @@ export interface TurnOptions {
   readonly stallMs?: number;
 }
 
-export class Turn implements AsyncDisposable {
+export class DatasetLock implements AsyncDisposable {
   /** The holder keeps this current. */
   progress: StageProgress | null = null;
   readonly #path: string;
@@ -49,15 +49,15 @@ export class Turn implements AsyncDisposable {
   }
 
   /** `name` stands for the dataset. @throws the signal's reason, CacheDirectoryError, a system error */
-  static async take(directory: CacheDirectory, name: string, options: TurnOptions): Promise<Turn> {
-    const path = directory.handle.at(`${name}.turn`);
+  static async take(directory: CacheDirectory, name: string, options: LockOptions): Promise<DatasetLock> {
+    const path = directory.handle.at(`${name}.lock`);
     for (;;) {
       const file = await open(path, constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
       let isTaken = false;
       try {
         const isLocked = await awaitLock(file, path, options);
         isTaken = isLocked && isStill(file.fd, path);
-        if (isTaken) return new Turn(path, file, options.isConnected);
+        if (isTaken) return new DatasetLock(path, file, options.isConnected);
         if (!isLocked) await directory.withNodeLock(() => isStill(file.fd, path) && rmSync(path, { force: true }));
       } finally {
         if (!isTaken) await file.close();
@@ -94,7 +94,7 @@ export class Turn implements AsyncDisposable {
 }
 
 /** Returns false if the holder has stalled, or the file was replaced. Beats are counted in place of time, as this process can stall too. */
-async function awaitLock(file: FileHandle, path: string, options: TurnOptions): Promise<boolean> {
+async function awaitLock(file: FileHandle, path: string, options: LockOptions): Promise<boolean> {
   const { signal, isConnected, onProgress, stallMs = STALL_MS } = options;
   let [last, silentBeats] = ["", 0];
   while (!tryLock(file.fd)) {
