@@ -1,13 +1,13 @@
 /** Kept pools beside corruption, a stager that dies or stalls, a power failure, and a disk that hangs. */
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
-import { existsSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import type { ReportedProgress } from "#client/control/control.ts";
 import { Chance, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, onCleanUp, runOk } from "../support/harness.ts";
 import { IS_LONG, longTest } from "../support/long.ts";
-import { cacheStats, filesBelow } from "../support/mount/l2.ts";
+import { cacheStats } from "../support/mount/l2.ts";
 import { controlOf, poolOf } from "../support/mount/staging.ts";
 import { FailingDisk } from "../support/node/disk.ts";
 import { KeptSite, keptIn, partOf, rot, SET_BYTES, sharedPath } from "./kept-site.ts";
@@ -32,8 +32,9 @@ async function suspendedStager(shared: string): Promise<Bun.Subprocess> {
   site.relay.roundTripMs = SLOW_MS / 4;
   const stager = site.spawnKeep(shared, "");
   const bytesDone = (): number => {
-    const lock = existsSync(shared) ? filesBelow(shared).find((path) => /[0-9a-f]{32}\.lock$/.test(path)) : undefined;
-    return Number((lock && /"bytesDone":(\d+)/.exec(readFileSync(lock, "utf8"))?.[1]) ?? 0);
+    const build = join(shared, "build");
+    const lock = existsSync(build) ? readdirSync(build).find((name) => /^[0-9a-f]{32}\.lock$/.test(name)) : undefined;
+    return Number((lock && /"bytesDone":(\d+)/.exec(readFileSync(join(build, lock), "utf8"))?.[1]) ?? 0);
   };
   await until(() => bytesDone() > 0, "the stager's progress");
   site.relay.roundTripMs = SLOW_MS;
@@ -47,7 +48,7 @@ const faults: [name: string, inject: (pool: string) => unknown][] = [
   ["a rotten small file", (pool) => rot(partOf(pool, "-inline"), 300_000)],
   ["a deleted pack", (pool) => rmSync(partOf(pool, ".pack"))],
   ["a rotten header of the manifest", (pool) => rot(partOf(pool, ".manifest"), 0, 16)],
-  ["a rotten pack", (pool) => rot(partOf(pool, ".pack"), 2_000_000)],
+  ["a rotten pack", (pool) => rot(partOf(pool, ".pack"), 2_000_000, 2 * PAGE_BYTES)],
   ["a truncated manifest", (pool) => truncateSync(partOf(pool, ".manifest"), 20 * PAGE_BYTES)],
   ["a corrupt key", (pool) => rot(join(pool, "pool.key"), 60)],
   ["an empty record", (pool) => truncateSync(join(pool, "kept.json"))],
@@ -83,7 +84,7 @@ test("[KEPT-7] --verify finds a fault that no read has met, and the mount change
   const mount = await site.mount(shared);
   const stage = (...words: string[]) => runOk(KISEKI, ["stage", join(mount.path, "train"), ...words]);
   expect(await site.cost(async () => expect(await stage("--verify")).toContain(basename(pool)))).toBeLessThan(0.02);
-  await rot(partOf(pool, ".pack"), 5_000_000);
+  await rot(partOf(pool, ".pack"), 5_000_000, 2 * PAGE_BYTES);
   expect(await stage()).toContain(basename(pool));
   expect(await stage("--verify")).not.toContain(basename(pool));
   expect(await site.cost(() => site.epoch(mount))).toBeLessThan(0.02);
@@ -94,7 +95,7 @@ test("[KEPT-7] without space for two pools, jobs use the corrupt one until its l
   const shared = sharedPath();
   const pool = await site.keep(shared, "a");
   const mount = await site.mount(shared, "cache_dir_max=24M");
-  await rot(partOf(pool, ".pack"), 5_000_000);
+  await rot(partOf(pool, ".pack"), 5_000_000, 2 * PAGE_BYTES);
   await site.epoch(mount, "a");
   const warned = { status: 0, stdout: `${pool}\n`, stderr: expect.stringContaining("its kept pool is corrupt") };
   expect(await site.tryKeep(shared, "a", "--cache-dir-max", "24M", "--verify")).toMatchObject(warned);
@@ -108,16 +109,14 @@ test("[KEPT-8] a waiting job shows the stager's progress, and resumes its work w
   const mount = await site.mount(shared);
   const stager = await suspendedStager(shared);
   let shown: ReportedProgress | undefined;
-  const cost = await site.cost(async () => {
-    for await (const event of controlOf(poolOf(mount)).stage({ path: "/" }, AbortSignal.timeout(120_000))) {
-      expect(event.type).not.toBe("failed");
-      if (event.type !== "progress" || event.progress.waiting !== true || shown !== undefined) continue;
-      shown = event.progress;
-      stager.kill("SIGKILL");
-    }
-  }, 1);
+  for await (const event of controlOf(poolOf(mount)).stage({ path: "/" }, AbortSignal.timeout(120_000))) {
+    expect(event.type).not.toBe("failed");
+    if (event.type !== "progress" || event.progress.waiting !== true || shown !== undefined) continue;
+    shown = event.progress;
+    stager.kill("SIGKILL");
+  }
   expect(shown?.bytesDone).toBeGreaterThan(SET_BYTES / 2);
-  expect(cost).toBeLessThan(1.05 * ((shown?.bytes ?? 0) - (shown?.bytesDone ?? 0)));
+  expect((await cacheStats(mount)).transport.tlsBytes).toBeLessThan(1.05 * ((shown?.bytes ?? 0) - (shown?.bytesDone ?? 0)));
   expect(await site.cost(() => site.epoch(mount, "."))).toBeLessThan(0.02);
   expect(await keptIn(shared)).toMatchObject([{ state: "complete" }]);
   await mount.unmount();

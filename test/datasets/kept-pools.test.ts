@@ -123,7 +123,7 @@ test("[KEPT-4, KEPT-7] another user reads root's pool through a link, can change
   expect(statSync(`${own}.report`).mtimeMs).toBe(0);
 
   allowWarnings("a block fails its checksum");
-  await rot(partOf(own, ".pack"), 1_000_000);
+  await rot(partOf(own, ".pack"), 1_000_000, 8_192);
   expect(await job()).toBeWithin(0.005, 0.5);
   expect(await site.keep(directory, "train")).not.toBe(own);
 });

@@ -1,10 +1,11 @@
 /** A node with datasets in snapshots, and jobs with grants that keep them. All their traffic passes a relay, which counts it. */
 import { expect } from "bun:test";
-import { chmodSync, closeSync, constants, openSync, readdirSync, readFileSync, writeSync } from "node:fs";
+import { chmodSync, closeSync, constants, openSync, readFileSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { dropKernelCache } from "../support/mount/kernel-cache.ts";
+import { filesBelow } from "../support/mount/l2.ts";
 import { DelayRelay } from "../support/node/delay-relay.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import type { RunResult } from "../support/run.ts";
@@ -134,8 +135,7 @@ export async function keptIn(shared: string): Promise<KeptStatus[]> {
 
 /** The first of a pool's files whose name ends like this. */
 export function partOf(pool: string, suffix: string): string {
-  const name = readdirSync(pool, { recursive: true, encoding: "utf8" }).find((each) => each.endsWith(suffix));
-  return join(pool, name as string);
+  return ["files", "staging"].flatMap((top) => filesBelow(join(pool, top))).find((path) => path.endsWith(suffix)) as string;
 }
 
 /** Inverts bytes as a failing disk would: the file's size and mtime stay. */
