@@ -9,7 +9,8 @@ import { comparisonOf, tableOf } from "./harness/report.ts";
 import type { Measured } from "./harness/results.ts";
 import { runTable } from "./harness/rounds.ts";
 import type { Table } from "./harness/scenario.ts";
-import { publish, versionOf } from "./publish.ts";
+import { versionOf } from "./harness/version.ts";
+import { publish } from "./publish.ts";
 import { benchBandwidth } from "./scaling/bandwidth.ts";
 import { benchCluster } from "./scaling/cluster.ts";
 import { benchDeletion } from "./scaling/deletion.ts";
@@ -19,6 +20,7 @@ import { benchServerCost } from "./scaling/server-cost.ts";
 import { CACHE_ENCRYPTION } from "./tables/cache-encryption.ts";
 import { IDLE } from "./tables/idle.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
+import { KEPT_POOLS, KEPT_START } from "./tables/kept-pools.ts";
 import { MODELS } from "./tables/models.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
 import { PARALLEL } from "./tables/parallel.ts";
@@ -29,7 +31,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** The tables of docs/reference/BENCHMARKS.md, which a run without words measures. */
-const PUBLISHED = [TRAINING, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
+const PUBLISHED = [TRAINING, KEPT_POOLS, KEPT_START, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/internals/COSTS.md, from which docs/reference/SCALING.md calculates. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {

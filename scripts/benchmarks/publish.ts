@@ -1,13 +1,14 @@
 /** Writes figures into the manual, one table at a time. */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { KISEKI, runOk } from "#test/support/harness.ts";
+import { KISEKI } from "#test/support/harness.ts";
 import { chartOf } from "./harness/chart.ts";
 import { headlineOf } from "./harness/headline.ts";
 import { describeMachine } from "./harness/machine.ts";
 import { progressOf } from "./harness/progress.ts";
 import { summaryOf, tableOf, withSections } from "./harness/report.ts";
 import { type Measured, speedsOf } from "./harness/results.ts";
+import { versionOf } from "./harness/version.ts";
 import { TRAINING } from "./tables/training.ts";
 import { WORKLOADS } from "./tables/workloads.ts";
 
@@ -15,11 +16,6 @@ const REPO = join(import.meta.dir, "../..");
 const PAGE = "docs/reference/BENCHMARKS.md";
 /** The last published results of each table, for the figures that combine several tables. */
 const KEPT = join(REPO, "dist/bench-published.json");
-
-export async function versionOf(binary: string): Promise<{ version: string; commit: string }> {
-  const [version = "", commit = ""] = (await runOk(binary, ["--version"])).replace("commit: ", "").split("\n");
-  return { version, commit };
-}
 
 function rewrite(name: string, sections: Readonly<Record<string, string>>): void {
   const path = join(REPO, name);

@@ -66,6 +66,19 @@ test("a table of variants can leave out the base's figures", () => {
   ]);
 });
 
+test("a table can have the figures of its variants, and a ratio of 0", () => {
+  const rows = [
+    { name: "none", unit: "bytes/byte", values: { ours: [1, 1], tuned: [0, 0] }, against: {} },
+    { name: "some", unit: "bytes/byte", values: { ours: [1, 1, 1, 1, 1], tuned: [0, 0, 0, 0.5, 2] }, against: {} },
+  ];
+  expect(tableOf({ ...MEASURED, peers: [], variants: ["tuned"], hasVariantFigures: true, rows }).split("\n")).toEqual([
+    "| row | unit | ours | tuned | tuned ÷ ours | turns |",
+    "|---|---|--:|--:|--:|--:|",
+    "| none | bytes/byte | 1 | 0 | 0 (0–0) | 2 |",
+    "| some | bytes/byte | 1 | 0 | 0 (0–0.50) | 5 |",
+  ]);
+});
+
 test("the summary counts losses, and the comparison names the other binary", () => {
   expect(summaryOf(MEASURED).split("\n").slice(2)).toEqual(["| disk | 0.16 | 0 | 0 | 2 |", "| peer | 1.00 | 1 | 0 | 1 |"]);
   expect(comparisonOf(MEASURED, ["old"])).toContain(

@@ -11,7 +11,7 @@ export function figure(value: number, digits = 2): string {
 
 /** Two digits, and a third from 1 to 2, where the second one alone is a step of up to 10 %. Nothing for a ratio that was not measured. */
 export function ratio(value: number): string {
-  if (!Number.isFinite(value) || value >= 99.5) return figure(value);
+  if (!Number.isFinite(value) || value === 0 || value >= 99.5) return figure(value);
   return value >= 0.995 && value < 1.995 ? value.toFixed(2) : value.toPrecision(2);
 }
 
@@ -27,8 +27,8 @@ export function markdownTable(head: readonly string[], lines: readonly (readonly
 }
 
 /** Each row has the base's median, its ratio to each peer, and each variant's ratio to the base. */
-export function tableOf({ base, peers, variants, hasOnlyRatios, rows }: Measured): string {
-  const figures = hasOnlyRatios ? [] : [base];
+export function tableOf({ base, peers, variants, hasOnlyRatios, hasVariantFigures, rows }: Measured): string {
+  const figures = hasOnlyRatios ? [] : [base, ...(hasVariantFigures ? variants : [])];
   const pairs = [...peers.map((peer) => [base, peer] as const), ...variants.map((variant) => [variant, base] as const)];
   const lines = rows.map(({ name, unit, values }) => {
     // A row that only a variant has run would otherwise have no figure at all.

@@ -12,13 +12,14 @@ export interface RowResult extends Row {
 
 export interface Measured {
   readonly name: string;
-  /** The subject whose figures are printed. Every other subject has only ratios. */
+  /** The subject whose figures are printed. Without `hasVariantFigures`, every other subject has only ratios. */
   readonly base: string;
   /** The other filesystems, and the other configurations of kiseki. */
   readonly peers: readonly string[];
   readonly variants: readonly string[];
   /** Whether the base's figures are left out, because another table has those of the same workloads. */
   readonly hasOnlyRatios: boolean;
+  readonly hasVariantFigures: boolean;
   readonly rows: readonly RowResult[];
 }
 
@@ -39,7 +40,8 @@ export function quartilesOf(values: readonly number[] = []): Quartiles {
   const at = (fraction: number): number => {
     const position = fraction * (sorted.length - 1);
     const [below = Number.NaN, above = Number.NaN] = [sorted[Math.floor(position)], sorted[Math.ceil(position)]];
-    return below + (above - below) * (position % 1);
+    // The logarithm of a ratio of 0 is infinite, so a difference of two values could be NaN.
+    return below === above ? below : below * (1 - (position % 1)) + above * (position % 1);
   };
   return { low: at(0.25), median: at(0.5), high: at(0.75) };
 }

@@ -6,6 +6,7 @@ import { cleanUp, KISEKI } from "#test/support/harness.ts";
 import { flush, settle } from "./machine.ts";
 import type { Measured, RowResult, Samples } from "./results.ts";
 import type { Contender, Round, Scenario, Subject, Table } from "./scenario.ts";
+import { versionOf } from "./version.ts";
 import { touchMemory } from "./workload.ts";
 
 export interface Plan {
@@ -47,6 +48,10 @@ function roundOf(contenders: readonly Contender[], number: number): Round {
   };
 }
 
+async function runsWith({ isKiseki, since }: Subject, binary: string): Promise<boolean> {
+  return isKiseki && (since === undefined || Bun.semver.order((await versionOf(binary)).version, since) >= 0);
+}
+
 async function runScenario(scenario: Scenario, subjects: readonly Subject[], plan: Plan): Promise<RowResult[]> {
   const results: RowResult[] = scenario.rows.map((row) => ({ ...row, values: {}, against: {} }));
   const contenders: Contender[] = [];
@@ -60,11 +65,11 @@ async function runScenario(scenario: Scenario, subjects: readonly Subject[], pla
       if (other !== null) result.against[other] = samples;
       console.error(`${name}, ${subject.name}${other === null ? "" : ` (${other})`}: ${value.toFixed(1)} ${result.unit}`);
     };
-    contenders.push({ filesystem: await subject.start(binary), scaled, record, number: 0 });
+    contenders.push({ subject: subject.name, filesystem: await subject.start(binary), scaled, record, number: 0 });
   };
   for (const subject of subjects) {
     if (subject.isKiseki || plan.hasPeers) await add(subject, KISEKI, null);
-    if (subject.isKiseki) for (const [other, binary] of Object.entries(plan.against)) await add(subject, binary, other);
+    for (const [other, binary] of Object.entries(plan.against)) if (await runsWith(subject, binary)) await add(subject, binary, other);
   }
   await scenario.prepare?.(roundOf(contenders, 0));
   for (let number = 0; number < (plan.rounds ?? scenario.rounds); number++) await scenario.round(roundOf(contenders, number));
@@ -72,11 +77,12 @@ async function runScenario(scenario: Scenario, subjects: readonly Subject[], pla
 }
 
 /** Each scenario gets new filesystems, so that its result does not depend on those before it. */
-export async function runTable({ name, subjects, scenarios, hasOnlyRatios = false }: Table, plan: Plan): Promise<Measured> {
+export async function runTable(table: Table, plan: Plan): Promise<Measured> {
+  const { name, subjects, scenarios, hasOnlyRatios = false, hasVariantFigures = false } = table;
   const rows: RowResult[] = [];
   for (const scenario of scenarios) rows.push(...(await runScenario(scenario, scenario.subjects ?? subjects, plan).finally(cleanUp)));
   const ran = subjects.filter((subject) => rows.some(({ values }) => subject.name in values));
   const [base = "", ...variants] = ran.filter(({ isKiseki }) => isKiseki).map((subject) => subject.name);
   const peers = ran.filter(({ isKiseki }) => !isKiseki).map((subject) => subject.name);
-  return { name, base, peers, variants, hasOnlyRatios, rows };
+  return { name, base, peers, variants, hasOnlyRatios, hasVariantFigures, rows };
 }

@@ -18,6 +18,27 @@ export interface MountOptions {
   readonly access?: Access;
 }
 
+/** A `kiseki run` whose command has started, and waits. cleanUp() ends it. */
+export interface Job {
+  /** The job's mountpoint. */
+  readonly path: string;
+  /** The directory of the job's pool, and of any kept pools. */
+  readonly cachePath: string;
+  /** The process that serves the mount. */
+  readonly pid: number;
+  /** The `kiseki run` process. */
+  readonly runPid: number;
+  end(): Promise<void>;
+}
+
+/** The jobs of one machine. They share only their kept pools. */
+export interface Jobs {
+  /** Runs `kiseki run --stage` on the snapshot that remount() has created, and resolves when the command has started. */
+  start(dataset: string): Promise<Job>;
+  /** Leaves the machine as it was before its first job. No job may be running. */
+  deleteKeptPools(): Promise<void>;
+}
+
 /** A running filesystem. cleanUp() ends it. */
 export interface Filesystem {
   readonly path: string;
@@ -25,6 +46,8 @@ export interface Filesystem {
   readonly relay?: DelayRelay;
   /** The meter in front of the filesystem's object store. Absent: it has no store. */
   readonly store?: S3Meter;
+  /** Absent: the filesystem is not kiseki. */
+  readonly jobs?: Jobs;
   /** Flushes, and starts a new client with empty caches. */
   remount(options?: MountOptions): Promise<void>;
   /** Mounts the same files with a further client, as another machine would. */
@@ -42,6 +65,8 @@ export interface Subject {
   readonly name: string;
   /** Whether the subject runs a binary of kiseki, so that --against can give it another. */
   readonly isKiseki: boolean;
+  /** The first release that can be this subject. --against leaves out earlier ones. */
+  readonly since?: string;
   start(binary: string): Promise<Filesystem>;
 }
 
@@ -52,6 +77,8 @@ export interface Row {
 
 /** One subject with one binary, in one round. */
 export interface Contender {
+  /** The subject's name. */
+  readonly subject: string;
   readonly filesystem: Filesystem;
   /** The round's number, which counts from 0. */
   readonly number: number;
@@ -87,6 +114,8 @@ export interface Table {
   readonly subjects: readonly Subject[];
   /** Whether the base's figures are left out, because another table has those of the same workloads. */
   readonly hasOnlyRatios?: boolean;
+  /** Whether the figures of kiseki's other configurations are printed too, and not only their ratios to the base. */
+  readonly hasVariantFigures?: boolean;
   readonly scenarios: readonly Scenario[];
 }
 

@@ -6,6 +6,7 @@
  *   workload shared-file-write|shared-file-read FILE SEED BYTES RECORDS RANK RANKS
  *   workload shared-create|shared-stat|shared-read|shared-unlink DIRECTORY SEED BYTES FILES RANK RANKS
  *   workload touch - 0 BYTES
+ *   workload uncache DIRECTORY 0 0
  *
  * Content follows from the seed, the file's number and the offset. No two pages are equal and none is compressible,
  * so deduplication gains nothing. */
@@ -13,6 +14,7 @@
 #include <dirent.h>
 #include <err.h>
 #include <fcntl.h>
+#include <ftw.h>
 #include <limits.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -24,7 +26,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { PAGE = 4096, WORD = 8, PAGE_WORDS = PAGE / WORD, BUFFER = 1 << 20, NOISE_PAGES = 64 };
+enum { PAGE = 4096, WORD = 8, PAGE_WORDS = PAGE / WORD, BUFFER = 1 << 20, NOISE_PAGES = 64, OPEN_DIRECTORIES = 16 };
 
 static uint64_t noise[NOISE_PAGES][PAGE_WORDS];
 static _Alignas(PAGE) uint64_t buffer[BUFFER / WORD];
@@ -233,6 +235,18 @@ static void touch_memory(void) {
   for (long at = 0; at < bytes; at += PAGE) memory[at] = 1;
 }
 
+/* A running mount may delete a file at any time. Only clean pages can be dropped, so the file is synced first. */
+static int uncache_file(const char *path, const struct stat *status, int kind, struct FTW *place) {
+  int fd = kind == FTW_F && S_ISREG(status->st_mode) ? open(path, O_RDONLY) : -1;
+  if (fd < 0) return 0;
+  if (fdatasync(fd) != 0 || posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED) != 0) errx(1, "%s: cannot drop its pages", path);
+  return close(fd);
+}
+
+static void uncache_tree(void) {
+  if (nftw(target, uncache_file, OPEN_DIRECTORIES, FTW_PHYS) != 0) err(1, "%s", target);
+}
+
 int main(int argc, char **argv) {
   if (argc < 5 || argc > 10) errx(2, "usage: see the top of workload.c");
   operation = argv[1];
@@ -254,6 +268,7 @@ int main(int argc, char **argv) {
   else if (is("random-read") || is("random-write")) random_pages(is("random-write"));
   else if (is("append") || is("synced-append")) append(is("synced-append"));
   else if (is("touch")) touch_memory();
+  else if (is("uncache")) uncache_tree();
   else errx(2, "%s: no such operation", operation);
   printf("%.6f\n", now() - start);
   return 0;

@@ -78,6 +78,11 @@ export function touchMemory(bytes: number): Promise<number> {
   return workload("touch", "-", 0, Math.floor(Math.min(bytes, totalmem() / 4)));
 }
 
+/** Drops the files below a local directory from the page cache. Unlike emptyPageCache(), it leaves the binaries there. */
+export function uncache(directory: string): Promise<number> {
+  return workload("uncache", directory, 0, 0);
+}
+
 export async function secondsOf(work: () => Promise<unknown>): Promise<number> {
   const startMs = performance.now();
   await work();

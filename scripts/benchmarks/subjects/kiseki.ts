@@ -9,6 +9,7 @@ import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { AS_USER, STEP_TIMEOUT_MS, shell, USER_ID } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, memoryDirectory, startDaemon } from "./daemon.ts";
+import { kisekiJobs } from "./kiseki-jobs.ts";
 
 const SNAPSHOT = "bench";
 /** About the time to the first byte of a cloud's object store. */
@@ -23,6 +24,8 @@ interface Setup {
   readonly syncs?: boolean;
   /** Whether the mounts have a grant, as those of jobs do, instead of the tenant's own credentials. */
   readonly hasGrant?: boolean;
+  /** Whether its jobs have cache_shared. */
+  readonly keepsPools?: boolean;
   readonly hasRelay?: boolean;
   /** Whether a node on S3 has a chunk cache. Without one, every read goes to the store. */
   readonly hasChunkCache?: boolean;
@@ -106,7 +109,13 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
     shell('env "$@"', ...forNode, binary, "sync", source, `kiseki://default/${name}`);
   await remount();
   const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup, restartCold);
-  return { path, remount, another, stage, pid, ...(setup.syncs === true ? { importTree } : {}) };
+  const jobs = kisekiJobs({
+    binary,
+    variables: forNode,
+    options: [`snapshot=${SNAPSHOT}`, ...(setup.mount ?? [])],
+    keepsPools: setup.keepsPools === true,
+  });
+  return { path, remount, another, stage, pid, jobs, ...(setup.syncs === true ? { importTree } : {}) };
 }
 
 export function kisekiSubject(name: string, setup: Setup = {}): Subject {
