@@ -75,7 +75,7 @@ function untilFirstBatch(round: Round, row: string): Promise<void> {
 
 const firstBatch: Scenario = {
   rows: ["first-job", "later-job"].flatMap((job) => [...rowsOf("s", `${job}-batch`), ...rowsOf("bytes/byte", `${job}-fetched`)]),
-  rounds: 5,
+  rounds: 4,
   prepare: (round) => round.together((contender) => createSnapshot(contender, PICTURES)),
   async round(round) {
     await round.together((contender) => jobsOf(contender).deleteKeptPools());
@@ -92,7 +92,7 @@ function readersEpoch(sample: Sample): Scenario {
   return {
     rows: rowsOf("us/file", row),
     subjects: [kisekiSubject("private", { ...PRIVATE, mount }), kisekiSubject("kept", { ...KEPT, mount })].map(withKeptPools),
-    rounds: 20,
+    rounds: 24,
     prepare: (round) =>
       round.together(async (contender) => {
         await createSnapshot(contender, sample);
@@ -148,7 +148,7 @@ function bytesReadBy(pid: number): number {
 
 const laterStart: Scenario = {
   rows: [...rowsOf("ms", "later-start-cpu"), ...rowsOf("KiB", "later-start-read")],
-  rounds: 12,
+  rounds: 8,
   prepare: (round) =>
     round.together(async (contender) => {
       await createSnapshot(contender, startSampleOf(contender));
