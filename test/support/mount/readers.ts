@@ -10,7 +10,7 @@ const APPLICATION_THREADS = "16";
 const EPOCHS_TIMEOUT_MS = 280_000;
 
 /** The bytes that each reader thread has written to the kernel or forwarded, by thread id. */
-export function readersOf({ pid }: TestMount): Map<number, number> {
+export function readersOf({ pid }: Pick<TestMount, "pid">): Map<number, number> {
   const readers = new Map<number, number>();
   for (const thread of readdirSync(`/proc/${pid}/task`)) {
     const text = (name: string): string => readFileSync(`/proc/${pid}/task/${thread}/${name}`, "utf8");
@@ -23,7 +23,8 @@ export function readersOf({ pid }: TestMount): Map<number, number> {
   return readers;
 }
 
-export const bytesByReaders = (mount: TestMount): number => [...readersOf(mount).values()].reduce((sum, bytes) => sum + bytes, 0);
+export const bytesByReaders = (mount: Pick<TestMount, "pid">): number =>
+  [...readersOf(mount).values()].reduce((sum, bytes) => sum + bytes, 0);
 
 /** Waits until a reader thread has replied with a further 100 KB. */
 export async function untilReadersServe(mount: TestMount): Promise<void> {

@@ -17,7 +17,7 @@ import { statAt } from "#ffi/libc/inodes.ts";
 
 export const USE_LOCK = "use.lock";
 const LENT_LOCK = "lent.lock";
-export const JOBS_DIRECTORY = "jobs";
+const JOBS_DIRECTORY = "jobs";
 /** A process that looks for a pool's users holds the locks for an instant. */
 const LOCK_WAIT = { everyMs: 5, timeoutMs: 1_000 };
 
