@@ -115,6 +115,7 @@ test("show-effective prints each value and the level that sets it", async () => 
       "mode                    organic                        from: default",
       "trash_days              0                              from: default",
       "encryption_required     false                          from: default",
+      "wipe_required           false                          from: default",
       "",
     ]
       .map((line) => line.replace(/^(\S+ +)(.*?) +from/, (_, key, value) => `${key}${value.padEnd(33)}  from`))

@@ -18,6 +18,7 @@ test.each<[string, PolicyLevel]>([
   ["max_disconnect_seconds=5m", { max_disconnect_seconds: 300 }],
   ["key_health_interval_ms=1m", { key_health_interval_ms: 60_000 }],
   ["staging_enabled=true", { staging_enabled: true }],
+  ["wipe_required=true", { wipe_required: true }],
   ["mode=pinned", { mode: "pinned" }],
   ["trash_days=7", { trash_days: 7 }],
   ["trash_days=7d", { trash_days: 7 }],
@@ -26,7 +27,7 @@ test.each<[string, PolicyLevel]>([
 });
 
 test.each([
-  ["cache_size=1G", /^cache_size: unknown policy key; the keys are cache_enabled, allowed_modes, .*, encryption_required$/],
+  ["cache_size=1G", /^cache_size: unknown policy key; the keys are cache_enabled, allowed_modes, .*, wipe_required$/],
   ["constructor=1", /unknown policy key/],
   ["mode", /^mode: expected mode=VALUE, where VALUE is pinned, organic or bypass$/],
   ["mode=fast", /^mode: expected pinned, organic or bypass, got "fast"$/],

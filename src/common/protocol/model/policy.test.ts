@@ -24,6 +24,7 @@ function isWithin(a: EffectivePolicy, b: EffectivePolicy): boolean {
     (!a.cache_enabled || b.cache_enabled) &&
     (!a.staging_enabled || b.staging_enabled) &&
     (a.encryption_required === true || b.encryption_required !== true) &&
+    (a.wipe_required === true || b.wipe_required !== true) &&
     a.allowed_modes.every((mode) => b.allowed_modes.includes(mode)) &&
     nodeCacheLimitBytes(a, TIB) <= nodeCacheLimitBytes(b, TIB) &&
     nodeCacheLimitBytes(a, 1e6) <= nodeCacheLimitBytes(b, 1e6) &&
@@ -144,6 +145,15 @@ test("deleted files are kept as long as the nearest level says, and for a mount 
     7, 30, 0, 30, 30,
   ]);
   expect(widenings(tenant, { trash_days: 30 })).toEqual([]);
+});
+
+test("[POLICY-1] wipe_required holds from the level that sets it downwards, and is absent otherwise", () => {
+  const required = narrow(DEFAULT_POLICY, { wipe_required: true });
+  expect(required).toStrictEqual({ ...DEFAULT_POLICY, wipe_required: true });
+  expect(narrow(required, { wipe_required: false })).toStrictEqual(required);
+  expect(widenings(required, { wipe_required: false })).toEqual(["wipe_required"]);
+  expect([intersect(required, DEFAULT_POLICY), intersect(DEFAULT_POLICY, required)]).toStrictEqual([required, required]);
+  expect(clusterPolicy({ wipe_required: false })).toStrictEqual(DEFAULT_POLICY);
 });
 
 test("the strictest policy is within every other", () => {
