@@ -5,6 +5,7 @@ import { basename, join } from "node:path";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, declareFault, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
+import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { MIB, PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
@@ -141,6 +142,57 @@ test("[STAGE-4] restaging repairs all of a lost pack, of which only one file was
   expect([await sums(join(mount.path, "lost")), await missesOf(pool)]).toEqual([expected, misses]);
   await mount.unmount();
 });
+
+test.each([
+  ["deleted", "rm", true],
+  ["truncated", "truncate -s 100", false],
+])("[STAGE-15] a %s pack does not disable the cache, and restaging replaces it within cache_l2_max", async (name, command, isRead) => {
+  declareFault();
+  const path = `/${name}-pack`;
+  await sh('mkdir "$1"; cd "$1"; head -c 12000000 /dev/urandom | split -b 200000; sync .', join(writer.path, path));
+  const expected = await sums(join(writer.path, path));
+  // The limit has space for the manifest's reserve of 8 MiB, and for one copy of the data.
+  await using mount = await TestMount.mount(node, { args: ["--cache-l2-max", "26M", "--cache-l1-max", "16M"] });
+  const pool = poolOf(mount);
+  await stage(pool, path);
+  await sh(`${command} "$1"/files/*.pack`, pool);
+  if (isRead) expect(await sums(join(mount.path, path))).toBe(expected);
+  expect(await stage(pool, path)).toMatchObject({ state: "complete" });
+  const misses = await missesOf(pool);
+  await dropKernelCache(mount);
+  expect([await sums(join(mount.path, path)), await missesOf(pool)]).toEqual([expected, misses]);
+  expect((await controlOf(pool).stats()).l2?.outOfUse).toBeNull();
+  await mount.unmount();
+});
+
+test.each(POOL_FORMS)(
+  "[STAGE-16] %s pool: --verify repairs a pack, an image and a small file, and reads no other dataset",
+  async (form, args) => {
+    declareFault();
+    const [name, other] = [`verified-${form}`, `other-${form}`];
+    const expected = await createDataset(name);
+    await sh('head -c 100000 /dev/urandom > "$1"; sync "$1"', join(writer.path, other));
+    await using mount = await TestMount.mount(node, { args });
+    const pool = poolOf(mount);
+    await stage(pool, `/${name}`);
+    const corrupt = (...paths: string[]) =>
+      sh('for file; do printf corrupted | dd of="$file" conv=notrunc,fsync 2>/dev/null; done', ...paths);
+    const verify = () => runOk(KISEKI, ["stage", "--verify", join(mount.path, name), "--cache-dir", mount.cacheDir]);
+    const [inline = ""] = readdirSync(join(pool, "staging")).filter((file) => file.endsWith(".manifest-inline"));
+    await stage(pool, `/${other}`);
+    await corrupt(...dataFiles(pool));
+    await verify();
+    expect((await controlOf(pool).stats()).l2?.faults).toEqual({ crc: 2 });
+    await corrupt(join(pool, "staging", inline));
+    await verify();
+    expect([await sums(join(mount.path, name)), await missesOf(pool)]).toEqual([expected, 0]);
+    expect(await controlOf(pool).stats()).toMatchObject({
+      datasets: [{ state: "complete" }, { state: "complete" }],
+      l2: { faults: { crc: 3 } },
+    });
+    await mount.unmount();
+  },
+);
 
 test("a release that cannot overwrite a pack fails, and still releases the other datasets", async () => {
   declareFault();

@@ -138,6 +138,8 @@ export class Space implements Disposable {
   #isReplenishing = false;
   /** The reserved bytes that are on the disk. */
   #settled = 0;
+  /** The sum of all settle() calls. */
+  #everSettled = 0;
   /** The reserved bytes that are not yet on the disk. */
   #pending = 0;
   /** The unallocated part of the slab. */
@@ -284,14 +286,16 @@ export class Space implements Disposable {
     const moved = Math.min(bytes, this.#pending);
     this.#pending -= moved;
     this.#settled += moved;
+    this.#everSettled += moved;
   }
 
-  /** Settled bytes have been freed on the disk, and are about to be written again. */
+  /** Settled bytes are about to be freed on the disk, and written again. The other pools must not take them in between. */
   unsettle(bytes: number): void {
     const moved = Math.min(bytes, this.#settled);
     this.#settled -= moved;
     this.#pending += moved;
-    this.#unwrittenMax = Math.max(this.#unwrittenMax, this.#pending + this.#free);
+    this.#unwrittenMax = this.#pending + this.#free;
+    this.#write();
   }
 
   /** Reserved bytes will not be written. */
@@ -327,6 +331,14 @@ export class Space implements Disposable {
   restate(settledBytes: number): void {
     this.#settled = settledBytes;
     this.trim();
+  }
+
+  /** Stops counting data that was deleted from outside. `measure` adds up the pool's disk usage, while writes may continue. */
+  async recount(measure: () => Promise<number>): Promise<void> {
+    const before = this.#everSettled;
+    const measured = await measure();
+    // The measurement may have missed the files that were written during it.
+    this.restate(Math.min(this.#settled, measured + this.#everSettled - before));
   }
 
   /** Returns the unused part of the slab to the node's budget. */

@@ -1,18 +1,23 @@
 /**
  * Holds all the disk space of a run from its start, in a file. Reservations show only within one cache_dir, and each job can have its own.
  * Runs that fit only one by one would otherwise all fetch until the disk is full, and all fail.
+ *
+ * The file is unlinked while it is empty. So the kernel frees its space when the process dies, and no scrub overwrites it.
  */
 import { type FileHandle, open, rm } from "node:fs/promises";
+import { constants } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Space, writableBytesAt } from "#client/cache/pool/space.ts";
+import { bytesOnDisk, type Space, writableBytesAt } from "#client/cache/pool/space.ts";
 import { Serial } from "#common/async/serial.ts";
 import { MIB } from "#common/protocol/limits.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
 import { allocateAhead } from "#ffi/libc/libc.ts";
 
-/** The claim grows and shrinks by this much. fallocate(2) blocks the request loop, on a tmpfs for some 20 ms. */
-const STEP_BYTES = 64 * MIB;
-/** It shrinks by at most this part of its size, because the bytes that are freed and not yet written are open to other processes. */
+/** The claim grows and shrinks in steps. fallocate(2) blocks the request loop, for the largest step on a tmpfs for some 20 ms. */
+const STEP_MIN_BYTES = MIB;
+const STEP_MAX_BYTES = 64 * MIB;
+/** A step is this part of the claim, because a process with another cache_dir can take the same free space during one step. */
 const STEP_PART = 32;
 /** Processes that claim at the same time can all be refused. Each then tries again after a random pause. */
 const TRIES_MAX = 6;
@@ -29,11 +34,12 @@ export function claimPathIn(poolPath: string): string {
 export class ClaimedSpace implements AsyncDisposable {
   readonly #path: string;
   readonly #space: Space;
-  readonly #truncations = new Serial();
+  readonly #takes = new Serial();
   #file: FileHandle | null = null;
-  /** The claimed bytes that no write has taken yet. They are settled if there is a file, and otherwise pending. */
-  #bytes = 0;
-  #fileBytes = 0;
+  /** The claimed bytes that the file holds. They count as settled. */
+  #heldBytes = 0;
+  /** The other claimed bytes that no write has taken yet. They count as pending, which only the pools of this cache_dir see. */
+  #pendingBytes = 0;
   #stepBytes = 0;
 
   constructor(path: string, space: Space) {
@@ -44,71 +50,82 @@ export class ClaimedSpace implements AsyncDisposable {
   /** `reserve` reserves `bytes` of the pool's space. Returns false if they do not fit. @throws the signal's reason, a system error */
   async obtain(bytes: number, reserve: () => Promise<boolean>, signal: AbortSignal): Promise<boolean> {
     if (bytes === 0) return true;
+    this.#stepBytes = Math.min(STEP_MAX_BYTES, Math.max(STEP_MIN_BYTES, bytesOnDisk(bytes / STEP_PART)));
     for (let tries = 1; ; tries++) {
       const isReserved = await reserve();
       const startedMs = performance.now();
-      if (isReserved && (await this.#hold(bytes))) return true;
+      if (isReserved && (await this.#hold(bytes, signal))) return true;
+      await this.#giveBack();
       if (tries === TRIES_MAX || !(isReserved || (await this.#space.filesystemShortage(bytes)) > 0)) return false;
       await sleep(Math.random() * (PAUSE_MS + PAUSE_FOR_ATTEMPT * (performance.now() - startedMs)));
       signal.throwIfAborted();
     }
   }
 
-  /** Puts reserved bytes on the disk. Returns false, and cancels them, if another process has taken the space meanwhile. */
-  async #hold(bytes: number): Promise<boolean> {
-    this.#bytes = bytes;
+  /** Puts reserved bytes on the disk, as far as its filesystem can. Returns false if another process has taken the space meanwhile. */
+  async #hold(bytes: number, signal: AbortSignal): Promise<boolean> {
+    this.#pendingBytes = bytes;
     const file = await open(this.#path, "w", 0o600);
-    let isHeld = false;
-    try {
-      for (let at = 0; at < bytes; at += STEP_BYTES) {
-        const isAllocated = await allocates(file, at, Math.min(STEP_BYTES, bytes - at));
-        if ((await writableBytesAt(dirname(this.#path))) < 0) {
-          await this[Symbol.asyncDispose]();
-          return false;
-        }
-        // Without fallocate, only the pools of this cache_dir see the claim.
-        if (!isAllocated) return true;
-      }
-      isHeld = true;
-    } finally {
-      if (!isHeld) await file.close().finally(() => rm(this.#path, { force: true }));
+    this.#file = file;
+    await rm(this.#path, { force: true });
+    while ((await writableBytesAt(dirname(this.#path))) >= this.#pendingBytes) {
+      signal.throwIfAborted();
+      const step = Math.min(this.#stepBytes, this.#pendingBytes);
+      if (step === 0) return true;
+      const result = await allocate(file, this.#heldBytes, step);
+      if (result !== "allocated") return result === "unsupported";
+      this.#pendingBytes -= step;
+      this.#heldBytes += step;
+      this.#space.settle(step);
+      // The other pools would otherwise count these bytes twice: on the disk, and as unwritten.
+      this.#space.trim();
     }
-    [this.#file, this.#fileBytes, this.#stepBytes] = [file, bytes, Math.min(STEP_BYTES, Math.ceil(bytes / STEP_PART))];
-    this.#space.settle(bytes);
-    this.#space.trim();
-    return true;
+    return false;
   }
 
   /** Turns a part of the claim into a reservation for a write. Resolves to the bytes that the claim does not cover. */
-  async take(bytes: number): Promise<number> {
-    const [file, taken] = [this.#file, Math.min(bytes, this.#bytes)];
-    this.#bytes -= taken;
-    if (file === null) return bytes - taken;
-    this.#space.unsettle(taken);
-    await this.#truncations.run(async () => {
-      if (this.#fileBytes <= this.#bytes) return;
-      this.#fileBytes = Math.max(0, this.#bytes - this.#stepBytes);
-      await file.truncate(this.#fileBytes);
+  take(bytes: number): Promise<number> {
+    return this.#takes.run(async () => {
+      if (this.#pendingBytes < bytes && this.#heldBytes > 0) {
+        const freed = Math.min(this.#heldBytes, Math.max(this.#stepBytes, bytes - this.#pendingBytes));
+        this.#heldBytes -= freed;
+        this.#pendingBytes += freed;
+        this.#space.unsettle(freed);
+        await this.#file?.truncate(this.#heldBytes);
+      }
+      const taken = Math.min(bytes, this.#pendingBytes);
+      this.#pendingBytes -= taken;
+      return bytes - taken;
     });
-    return bytes - taken;
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    const [file, bytes] = [this.#file, this.#bytes];
-    [this.#file, this.#bytes] = [null, 0];
-    if (file === null) return this.#space.cancel(bytes);
-    await file.close().finally(() => rm(this.#path, { force: true }));
-    this.#space.release(bytes);
+  async #giveBack(): Promise<void> {
+    const [file, held, pending] = [this.#file, this.#heldBytes, this.#pendingBytes];
+    if (file === null && pending === 0) return;
+    [this.#file, this.#heldBytes, this.#pendingBytes] = [null, 0, 0];
+    try {
+      // XFS frees the blocks of an unlinked file only some time after its close.
+      await file?.truncate(0).finally(() => file.close());
+    } finally {
+      this.#space.cancel(pending);
+      this.#space.release(held);
+      this.#space.trim();
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#giveBack();
   }
 }
 
-/** Extends the file by blocks of its own. ZFS reports success without any. */
-async function allocates(file: FileHandle, at: number, bytes: number): Promise<boolean> {
-  await file.truncate(at + bytes);
+/** Extends the file by blocks of its own. "unsupported" includes a limit on the size of files, and ZFS, which allocates nothing. */
+async function allocate(file: FileHandle, at: number, bytes: number): Promise<"allocated" | "full" | "unsupported"> {
   try {
+    await file.truncate(at + bytes);
     allocateAhead(file.fd, at, bytes);
-  } catch {
-    return false;
+  } catch (error) {
+    const isFull = error instanceof LibcError && [constants.errno.ENOSPC, constants.errno.EDQUOT].includes(error.errno);
+    return isFull ? "full" : "unsupported";
   }
-  return (await file.stat()).blocks * STAT_BLOCK_BYTES >= at + bytes;
+  return (await file.stat()).blocks * STAT_BLOCK_BYTES >= at + bytes ? "allocated" : "unsupported";
 }
