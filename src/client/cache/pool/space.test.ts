@@ -102,6 +102,26 @@ test("a closed pool has no space, and an adopted pool starts from its size on di
   expect(after.reserve(4096)).toBe(false);
 });
 
+test("[STAGE-15] a recount drops lost bytes, and keeps those that are written during it", async () => {
+  using space = newSpace(1, { maxBytes: 20 * MIB });
+  const write = (bytes: number): void => {
+    expect(space.reserve(bytes)).toBe(true);
+    space.settle(bytes);
+  };
+  write(5 * MIB);
+  const recounted = space.recount(async () => 2 * MIB);
+  write(MIB);
+  await recounted;
+  expect(space.usedBytes).toBe(3 * MIB);
+});
+
+test("[OUTAGE-7] other pools see the bytes that a claim frees for its own writes as unwritten", () => {
+  using space = newSpace(1, { maxBytes: 20 * MIB });
+  space.restate(5 * MIB);
+  space.unsettle(MIB);
+  expect(readReserved(poolDirectory(1))).toEqual({ reservedBytes: 5 * MIB, unwrittenBytes: MIB });
+});
+
 test("after any sequence of reservations, other pools never see less than the used and reserved space", () => {
   const operation = fc.record({ kind: fc.constantFrom("reserve", "settle", "cancel", "release", "trim"), blocks: fc.nat({ max: 2_000 }) });
   fc.assert(

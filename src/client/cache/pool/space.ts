@@ -261,8 +261,17 @@ export class Space implements Disposable {
   async filesystemShortage(bytes: number): Promise<number> {
     const { unwrittenBytes } = sumOf(await this.#otherPoolsInBackground());
     const filesystem = filesystemOf(await statfs(this.#directory.path));
-    if (this.usedBytes + bytes > Math.min(this.maxBytes, this.#nodeLimitBytes(filesystem.totalBytes))) return 0;
+    if (!this.#fitsAlone(bytes, filesystem)) return 0;
     return Math.max(0, bytes + unwrittenBytes + this.#pending - writableBytes(filesystem));
+  }
+
+  /** Whether the limits would admit `bytes` if no other pool or application used the disk. @throws a system error */
+  async fitsAlone(bytes: number): Promise<boolean> {
+    return this.#fitsAlone(bytes, filesystemOf(await statfs(this.#directory.path)));
+  }
+
+  #fitsAlone(bytes: number, { totalBytes }: Filesystem): boolean {
+    return this.usedBytes + bytes <= Math.min(this.maxBytes, this.#nodeLimitBytes(totalBytes));
   }
 
   /** A system call runs in the background. */

@@ -31,6 +31,13 @@ export function claimPathIn(poolPath: string): string {
   return join(poolPath, "claim");
 }
 
+export interface Claimant {
+  /** Reserves the claim's bytes of the pool's space. Returns false if they do not fit. */
+  reserve(mayEvict: boolean): Promise<boolean>;
+  /** Releases other reservations until the next reserve(), so that runs that wait do not block each other. */
+  releaseSpare(): void;
+}
+
 export class ClaimedSpace implements AsyncDisposable {
   readonly #path: string;
   readonly #space: Space;
@@ -47,16 +54,19 @@ export class ClaimedSpace implements AsyncDisposable {
     this.#space = space;
   }
 
-  /** `reserve` reserves `bytes` of the pool's space. Returns false if they do not fit. @throws the signal's reason, a system error */
-  async obtain(bytes: number, reserve: () => Promise<boolean>, signal: AbortSignal): Promise<boolean> {
+  /** Returns false if they do not fit. @throws the signal's reason, a system error */
+  async obtain(bytes: number, claimant: Claimant, signal: AbortSignal): Promise<boolean> {
     if (bytes === 0) return true;
     this.#stepBytes = Math.min(STEP_MAX_BYTES, Math.max(STEP_MIN_BYTES, bytesOnDisk(bytes / STEP_PART)));
     for (let tries = 1; ; tries++) {
-      const isReserved = await reserve();
+      // A pool that hangs delays each eviction, and the attempts in between wait only for other claims to end.
+      const isReserved = await claimant.reserve(tries === 1 || tries === TRIES_MAX);
       const startedMs = performance.now();
       if (isReserved && (await this.#hold(bytes, signal))) return true;
       await this.#giveBack();
-      if (tries === TRIES_MAX || !(isReserved || (await this.#space.filesystemShortage(bytes)) > 0)) return false;
+      if (tries === TRIES_MAX || !(await this.#space.fitsAlone(bytes))) return false;
+      claimant.releaseSpare();
+      this.#space.trim();
       await sleep(Math.random() * (PAUSE_MS + PAUSE_FOR_ATTEMPT * (performance.now() - startedMs)));
       signal.throwIfAborted();
     }
