@@ -10,15 +10,15 @@ import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirecto
 import { POOL_FORMS } from "../support/mount/l2.ts";
 import { controlOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { smallDisk } from "../support/node/disk.ts";
-import { chunkOfKey } from "../support/stores/memory-bucket.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
-/** The whole chunks of the files in /model. */
+/** The sizes of the files in /model, in whole chunks. */
 const CHUNKS = { a: 8, b: 10 };
 const FILE_BYTES = CHUNKS.a * CHUNK_MAX_BYTES;
-/** A hold ends by itself before the node abandons its request, after 12 s. */
-const HOLD_MS = 10_000;
+/** A hold ends by itself before the node takes the store for unreachable, after 8 s. */
+const HOLD_MS = 7_000;
 const s3 = new ScriptedS3();
+const fileOfKey = new Map<string, string>();
 let node: TestNode;
 let original: string;
 let release = (): void => {};
@@ -27,25 +27,45 @@ beforeAll(async () => {
   node = await TestNode.start({ args: [...s3.args, "--chunk-cache-max", "0"], env: SCRIPTED_KEYS });
   const source = tempDirectory("source-");
   original = join(source, "a");
-  // A mount's background flush could split a chunk. Staging takes the files in the order of their creation.
+  // Staging takes the files in the order of their creation.
   for (const [name, chunks] of Object.entries(CHUNKS)) {
+    const before = new Set(s3.bucket.chunkKeys);
     writeFileSync(join(source, name), randomBytes(chunks * CHUNK_MAX_BYTES));
     await runOk(KISEKI, ["sync", source, "kiseki://default/model", ...(await mountArguments(node))]);
+    for (const key of s3.bucket.chunkKeys) if (!before.has(key)) fileOfKey.set(key, name);
   }
 });
 afterEach(() => release());
 afterAll(() => cleanUp().finally(() => s3[Symbol.dispose]()));
 
-/** Counts the store's reads of chunks from now on, and holds the chosen ones until release(). The first has the number 1. */
-function watchGets(isHeld: (number: number) => boolean): { count: number; waiting: number } {
-  const gets = { count: 0, waiting: 0 };
+/** Records the store's reads of the files' chunks from now on, and holds the chosen ones until release(). The first has the number 1. */
+function watchGets(isHeld: (number: number, file: string) => boolean) {
+  allowWarnings("the chunk store can't be reached");
+  const keys: string[] = [];
+  /** `times` has each number of times that a chunk was read. */
+  const gets = {
+    heldBytes: 0,
+    times: () => [
+      ...new Set(
+        Map.groupBy(keys, String)
+          .values()
+          .map(({ length }) => length),
+      ),
+    ],
+  };
   const { promise, resolve } = Promise.withResolvers<void>();
   release = resolve;
   s3.rule = (request) => {
-    if (request.kind !== "get" || chunkOfKey(request.keys[0] ?? "") === undefined || !isHeld(++gets.count)) return undefined;
-    gets.waiting++;
+    const [key = ""] = request.keys;
+    const file = fileOfKey.get(key);
+    if (request.kind !== "get" || file === undefined || !isHeld(keys.push(key), file)) return undefined;
+    const bytes = s3.bucket.objects.get(key)?.bytes.length ?? 0;
+    gets.heldBytes += bytes;
     setTimeout(resolve, HOLD_MS).unref();
-    return promise.then(() => s3.bucket.execute(request)).finally(() => gets.waiting--);
+    return promise.then(() => {
+      gets.heldBytes -= bytes;
+      return s3.bucket.execute(request);
+    });
   };
   return gets;
 }
@@ -66,7 +86,7 @@ test("[STAGE-12] of three jobs with their own cache_dir on a disk for two, two g
   expect(results.flatMap((result) => (result.status === "rejected" ? result.reason.message : []))).toEqual([
     expect.stringContaining(`CacheCapacityExceeded: not enough free space for ${FILE_BYTES} more bytes`),
   ]);
-  expect(gets.count).toBe(2 * CHUNKS.a);
+  expect(gets.times()).toEqual([2]);
   await Promise.all(jobs.map(({ mount }) => mount.unmount()));
 });
 
@@ -77,7 +97,7 @@ test("[STAGE-6, STAGE-12] a staging holds its space from the start, and a kill f
   const before = freeBytes();
   const gets = watchGets(() => true);
   const staged = stage(pool, "/model/a").catch(() => null);
-  await until(() => gets.count > 0, "the first fetch");
+  await until(() => gets.heldBytes > 0, "the first fetch");
   expect(before - freeBytes()).toBeGreaterThanOrEqual(FILE_BYTES);
   await mount.kill();
   release();
@@ -93,23 +113,23 @@ test("[STAGE-13] staging has more than 8 chunks in flight once the first have ar
   const { mount, pool } = await mountWithPool([]);
   const gets = watchGets((number) => number > CHUNKS.a);
   const staged = stage(pool, "/model");
-  await until(() => gets.waiting > CHUNKS.a, "more chunks in flight");
+  await until(() => gets.heldBytes >= FILE_BYTES + CHUNK_MAX_BYTES, "more chunks in flight");
   release();
   await staged;
-  expect(gets.count).toBe(CHUNKS.a + CHUNKS.b);
+  expect(gets.times()).toEqual([1]);
   await mount.unmount();
 });
 
 test("[STAGE-14] a read during staging does not fetch the chunks that are stored already", async () => {
   // The smallest L1 has one chunk in flight, so the request for b shows that all of a is stored.
   const { mount, pool } = await mountWithPool(["--cache-l1-max", "16M"]);
-  const gets = watchGets((number) => number === CHUNKS.a + 1);
+  const gets = watchGets((_, file) => file === "b");
   const staged = stage(pool, "/model");
-  await until(() => gets.count > CHUNKS.a, "the second file");
+  await until(() => gets.heldBytes > 0, "the second file");
   await runOk("cmp", [original, join(mount.path, "model/a")]);
   release();
   await staged;
-  expect(gets.count).toBe(CHUNKS.a + CHUNKS.b);
+  expect(gets.times()).toEqual([1]);
   await mount.unmount();
 });
 
