@@ -92,12 +92,13 @@ async function jobOf(given: GivenOptions, jobDirectory: string | null): Promise<
 }
 
 function keeperOf(job: ClientJob, client: Client): Keeper {
-  const { node, keys, arena, policy, getForStaging } = client;
+  const { node, keys, arena, policy, getForStaging, lifecycle } = client;
   const refusal = !policy.staging_enabled ? "the cache policy does not allow staging" : policy.wipe_required ? KEEPING_FORBIDDEN : null;
   if (refusal !== null) throw new CommandError(ExitStatus.failure, `${refusal}; see: kiseki policy show-effective`);
   const settings = keptSettings(job, client);
   if (settings === null) throw usage("--keep stages from one namespace; choose it with --namespace");
-  return new Keeper({ settings, node, keys, arena, get: getForStaging, mount: null, log: job.log });
+  const getTimeoutMs = lifecycle.wait.firstAttemptMs;
+  return new Keeper({ settings, node, keys, arena, get: getForStaging, getTimeoutMs, mount: null, log: job.log });
 }
 
 async function obtain(keeper: Keeper, client: Client, path: string, limits: StageOptions, ending: AbortSignal): Promise<KeptDataset> {

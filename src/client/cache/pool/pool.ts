@@ -372,6 +372,11 @@ export class Pool {
     return join(this.path, "staging");
   }
 
+  /** Frees the space of files that were deleted or truncated from outside. */
+  recount(): Promise<void> {
+    return this.space.recount(() => bytesBelow(this.path));
+  }
+
   /**
    * Overwrites and deletes all chunks, images and manifests, and keeps the empty pool. No file may be in use. Files that cannot be wiped
    * are reported, not thrown.

@@ -2,7 +2,7 @@
 
 import { SQLiteError } from "bun:sqlite";
 import { existsSync } from "node:fs";
-import { rm, stat, writeFile } from "node:fs/promises";
+import { stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
@@ -117,7 +117,6 @@ export class Fill {
         const pool = await pollUntil(adopt, { ...LEAVE_WAIT, stop: signal });
         if (pool !== null) {
           pool.useKey(key);
-          await rm(claimPathIn(path), { force: true });
           await createLocks(path);
           return pool;
         }
@@ -169,7 +168,7 @@ export class Fill {
 
   /** Completes and closes the manifest. */
   async #fetch(pool: Pool, manifest: Manifest): Promise<void> {
-    const { node, keys, arena, get, mount, log } = this.#options;
+    const { node, keys, arena, get, getTimeoutMs, mount, log } = this.#options;
     const { origin, name, signal, onProgress } = this.#job;
     const own = new DiskCache({ pool, mode: "pinned", arena, askPool: async () => NOTHING_YIELDED, log });
     const freeSpace = (bytes: number): Promise<boolean> => this.#freeSpace(pool, bytes);
@@ -181,6 +180,7 @@ export class Fill {
     const disk: FetchDisk = {
       protection: own.protection,
       protect: (runs) => own.protect(runs),
+      arrivals: local.arrivals,
       has: (...block) => local.has(...block),
       read: (...block) => local.read(...block),
       discard: (ref) => local.discard(ref),
@@ -194,7 +194,7 @@ export class Fill {
       mount?.serveChunksOf(manifest);
     };
     try {
-      const sources = { get, previous: null, complete: [], mounted: null };
+      const sources = { get, getTimeoutMs, previous: null, complete: [], mounted: null };
       const space = { space: pool.space, manifestSpace, freeSpace, claimPath: claimPathIn(pool.path) };
       await new StageRun({ ...common, ...sources, ...space, disk, discard, verifyReused, onProgress }).run();
       manifest.complete(new Date().toISOString());

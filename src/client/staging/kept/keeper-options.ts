@@ -28,6 +28,8 @@ export interface KeeperOptions {
   readonly arena: BlockArena;
   /** Fetches blocks from the node, and decrypts and verifies them. */
   readonly get: (ref: ChunkRef, first: number, cells: readonly number[]) => Promise<void>;
+  /** The timeout of `get`. */
+  readonly getTimeoutMs: number;
   /** The mount that stages, or null. */
   readonly mount: { readonly poolPath: string; readonly disk: StagingDisk; serveChunksOf(unfinished: Manifest): void } | null;
   readonly log: Logger;
