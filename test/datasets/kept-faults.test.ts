@@ -9,7 +9,7 @@ import { cleanUp, declareFault, KISEKI, onCleanUp, runOk } from "../support/harn
 import { IS_LONG, longTest } from "../support/long.ts";
 import { cacheStats } from "../support/mount/l2.ts";
 import { controlOf, poolOf } from "../support/mount/staging.ts";
-import { FailingDisk } from "../support/node/disk.ts";
+import { FailingDisk, smallDisk } from "../support/node/disk.ts";
 import { KeptSite, keptIn, partOf, rot, SET_BYTES, sharedPath } from "./kept-site.ts";
 
 const PAGE_BYTES = 4_096;
@@ -123,9 +123,9 @@ test("[KEPT-8] a waiting job shows the stager's progress, and resumes its work w
 });
 
 longTest("[KEPT-8] a waiting job takes over from a suspended stager, whose space it needs, and which then uses its pool", async () => {
-  const shared = sharedPath();
+  const shared = join(await smallDisk("80M"), "shared");
   const stager = await suspendedStager(shared);
-  const pool = await site.keep(shared, "", "--cache-dir-max", "70M");
+  const pool = await site.keep(shared, "");
   const cost = await site.cost(async () => {
     stager.kill("SIGCONT");
     expect(await stager.exited).toBe(0);

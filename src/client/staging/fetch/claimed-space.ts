@@ -41,6 +41,7 @@ export interface Claimant {
 export class ClaimedSpace implements AsyncDisposable {
   readonly #path: string;
   readonly #space: Space;
+  readonly #staysLinked: boolean;
   readonly #takes = new Serial();
   #file: FileHandle | null = null;
   /** The claimed bytes that the file holds. They count as settled. */
@@ -49,7 +50,9 @@ export class ClaimedSpace implements AsyncDisposable {
   #pendingBytes = 0;
   #stepBytes = 0;
 
-  constructor(path: string, space: Space) {
+  /** With `staysLinked`, another process can free the space of this one while it is suspended, and must after its death. */
+  constructor(path: string, space: Space, staysLinked: boolean) {
+    this.#staysLinked = staysLinked;
     this.#path = path;
     this.#space = space;
   }
@@ -77,7 +80,7 @@ export class ClaimedSpace implements AsyncDisposable {
     this.#pendingBytes = bytes;
     const file = await open(this.#path, "w", 0o600);
     this.#file = file;
-    await rm(this.#path, { force: true });
+    if (!this.#staysLinked) await rm(this.#path, { force: true });
     while ((await writableBytesAt(dirname(this.#path))) >= this.#pendingBytes) {
       signal.throwIfAborted();
       const step = Math.min(this.#stepBytes, this.#pendingBytes);
@@ -116,6 +119,7 @@ export class ClaimedSpace implements AsyncDisposable {
     try {
       // XFS frees the blocks of an unlinked file only some time after its close.
       await file?.truncate(0).finally(() => file.close());
+      if (this.#staysLinked) await rm(this.#path, { force: true });
     } finally {
       this.#space.cancel(pending);
       this.#space.release(held);

@@ -2,7 +2,7 @@
 
 import { SQLiteError } from "bun:sqlite";
 import { existsSync } from "node:fs";
-import { stat, writeFile } from "node:fs/promises";
+import { stat, writeFile, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
@@ -117,6 +117,7 @@ export class Fill {
         const pool = await pollUntil(adopt, { ...LEAVE_WAIT, stop: signal });
         if (pool !== null) {
           pool.useKey(key);
+          await rm(claimPathIn(path), { force: true });
           await createLocks(path);
           return pool;
         }
