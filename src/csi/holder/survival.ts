@@ -196,7 +196,11 @@ export class Survival {
     }
     this.#log.warn({}, "no plugin has taken over the mounts, and no holder runs: unmounting them");
     // Each flushes, and wipes its disk cache.
-    for (const entry of this.#ownProcesses()) askToStop(entry, findRuntimeFile(entry.mountpoint)?.path ?? null, mountAt(entry.mountpoint));
+    for (const entry of this.#ownProcesses()) {
+      // A process without a runtime file is exiting, or its entry was forged.
+      const path = findRuntimeFile(entry.mountpoint)?.path;
+      if (path !== undefined) askToStop(entry, path, mountAt(entry.mountpoint));
+    }
     await pollUntil(() => this.#ownProcesses().length === 0, { everyMs: ROUND_MS.busy, timeoutMs: EXIT_TIMEOUT_MS });
   }
 }

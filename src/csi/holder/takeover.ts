@@ -10,7 +10,7 @@ import { messageOf } from "#common/message-of.ts";
 import { servingEnvironment } from "#common/process/lifecycle/own-command.ts";
 import { isDisconnected } from "#common/process/lifecycle/passed-device.ts";
 import { findRuntimeEntry, livePidOf, type RuntimeEntry, runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
-import { readMounts } from "#common/process/system/mountinfo.ts";
+import { mountAt, readMounts } from "#common/process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { fetchHeldMounts, type HeldMount } from "./held-mount.ts";
 import { forwardLog, runMount } from "./run-kiseki.ts";
@@ -45,10 +45,14 @@ export function isInThisContainer(pid: number | null): boolean {
   }
 }
 
-/** A resumed mount runs the binary that was killed, and keeps that container's image in use. */
+/** A resumed mount runs the binary that was killed, and keeps that container's image in use. A process that has exited runs none. */
 function runsThisBinary(pid: number): boolean {
-  const [theirs, own] = [pid, "self"].map((name) => statSync(`/proc/${name}/exe`, { bigint: true, throwIfNoEntry: false }));
-  return theirs?.ino === own?.ino && theirs?.dev === own?.dev;
+  try {
+    const [theirs, own] = [pid, "self"].map((name) => statSync(`/proc/${name}/exe`, { bigint: true }));
+    return theirs?.ino === own?.ino && theirs?.dev === own?.dev;
+  } catch {
+    return false;
+  }
 }
 
 export class Takeover {
@@ -112,7 +116,9 @@ export class Takeover {
       void this.#upgrade(mountpoint, control)
         .catch((error: unknown) => {
           this.#failures.set(mountpoint, { count: count + 1, retryAtMs: performance.now() + backoffMs(RETRY, count) });
-          this.#log.warn({ mountpoint, why: messageOf(error) }, "cannot take over a mount yet; trying again");
+          // A mount that was unmounted meanwhile is ending, and need not move.
+          if (mountAt(mountpoint) !== null)
+            this.#log.warn({ mountpoint, why: messageOf(error) }, "cannot take over a mount yet; trying again");
         })
         .finally(() => this.#upgrading.delete(mountpoint));
     }

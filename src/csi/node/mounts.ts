@@ -16,6 +16,8 @@ const MOUNT_TYPE = "fuse.kiseki";
 /** A restart or live upgrade of a mount's process takes about a second. */
 const RESTART_TIMEOUT_MS = 20_000;
 const RESTART_POLL_MS = 50;
+/** A process that has stopped serving exits within this time, unless it has much to wipe. The kubelet then repeats its call. */
+const EXIT_WAIT = { everyMs: 50, timeoutMs: 3_000 };
 /** This timeout is well within the two minutes for which the kubelet waits, so that the pod's event has the cause. */
 const CONNECT_TIMEOUT = "45s";
 
@@ -143,11 +145,22 @@ export class Mounts {
 
   /** Flushes and ends a mount, which wipes its cache. Resolves and throws as flushAndDetach. */
   async unmount(mountpoint: string): Promise<string | null> {
+    const wasMounted = volumeAt(mountpoint) !== null;
     // The process outlives the unmount if the plugin was killed in between, and another mount namespace has a copy.
-    const isAlive = volumeAt(mountpoint) === null ? await this.#survival.revive(mountpoint) : (await this.find(mountpoint)) !== null;
-    if (isAlive) return await umount(mountpoint, "--disconnect");
+    const isAlive = wasMounted ? (await this.find(mountpoint)) !== null : await this.#survival.revive(mountpoint);
+    if (isAlive) return await (wasMounted ? umount(mountpoint, "--disconnect") : endUnmounted(mountpoint));
     detach(mountpoint);
     return null;
+  }
+}
+
+/** Ends the process of a mount that was unmounted earlier. The command fails if that process ends by itself first. */
+async function endUnmounted(mountpoint: string): Promise<string | null> {
+  try {
+    return await umount(mountpoint, "--disconnect");
+  } catch (error) {
+    if (await pollUntil(() => findRuntimeEntry(mountpoint) === null, EXIT_WAIT)) return null;
+    throw error;
   }
 }
 
