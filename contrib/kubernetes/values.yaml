@@ -33,8 +33,13 @@ plugin:
   runtimeDir: /run/kiseki-csi
   # On a local disk. Change it only while no volume is mounted.
   cacheDir: /var/cache/kiseki-csi
-  # One limit for the disk caches of all volumes of a machine. A volume without `stage` gets a quarter by default.
+  # One limit for the disk caches of all volumes of a machine; see also cacheShared. A volume without `stage` gets a quarter by default.
   cacheMax: 50G
+  # true keeps the datasets that volumes stage from snapshots, so that a machine fetches each once for all its pods. They are always encrypted.
+  # They are in the directory `kept` of cacheDir, and may take another cacheMax. If you return to false, delete that directory yourself.
+  cacheShared: false
+  # A kept dataset is deleted once no volume has used it for this long, or earlier if another dataset needs its space.
+  cacheSharedTtl: 7d
   # false is for a cacheDir on an encrypted disk: new mounts then cache plaintext, and can use FUSE passthrough.
   cacheEncryption: true
   # The largest cache_l1_max of a volume, and of a pod's inline volumes together.
@@ -44,7 +49,7 @@ plugin:
   # false refuses new inline volumes, which any pod's author can declare.
   inlineVolumes: true
   # For the inline volumes of one Kubernetes namespace on a machine: their number, and the disk cache that they may pin together.
-  # That is also the largest disk cache of each. Default: half of cacheMax.
+  # That is also the largest disk cache of each. A kept dataset counts once. Default: half of cacheMax.
   maxInlineVolumes: 32
   inlineCacheMax: ""
   # Options of every new mount, such as cache_l1_max=512M. They override a volume's own.

@@ -119,6 +119,7 @@ export class Container {
 
 export class Machine {
   readonly #node: TestNode;
+  readonly #dataAddress: string;
   readonly #directory = tempDirectory("machine-");
   readonly kubelet = join(this.#directory, "kubelet");
   readonly holderSocket = "/run/kiseki/holder.sock";
@@ -128,12 +129,14 @@ export class Machine {
   #pid = 0;
   #plugins = 0;
 
-  private constructor(node: TestNode) {
+  private constructor(node: TestNode, dataAddress: string) {
     this.#node = node;
+    this.#dataAddress = dataAddress;
   }
 
-  static async start(node: TestNode): Promise<Machine> {
-    const machine = new Machine(node);
+  /** Its plugins reach the node at `dataAddress`. */
+  static async start(node: TestNode, dataAddress = node.addr): Promise<Machine> {
+    const machine = new Machine(node, dataAddress);
     mkdirSync(machine.kubelet);
     const script = `${FORGET_MOUNTS}; mount -t tmpfs -o mode=755 none /run; mount --bind "$1" "$1"; mount --make-shared "$1"
       echo; while :; do sleep 1000 & wait; done`;
@@ -173,7 +176,7 @@ export class Machine {
   async startPlugin(options: readonly string[] = [], binary = KISEKI): Promise<Container & { readyFile: string }> {
     const readyFile = join(this.#directory, `ready-${this.#plugins++}`);
     const places = ["--kubelet-dir", this.kubelet, "--cache-dir", this.cacheDirectory, "--holder", this.holderSocket];
-    const command = [binary, "csi", "node", "--node-name", "m", "--data-addr", this.#node.addr, ...places, "--ready-file", readyFile];
+    const command = [binary, "csi", "node", "--node-name", "m", "--data-addr", this.#dataAddress, ...places, "--ready-file", readyFile];
     const plugin = await this.container([...command, ...options]);
     await until(async () => {
       await this.registration.notifyRegistrationStatus({ pluginRegistered: true }).catch(() => undefined);
@@ -191,10 +194,10 @@ export class Machine {
   }
 
   /** As plugin(), from a copy of the binary, which vanishes with its container like an image. */
-  async pluginOfOtherImage(): Promise<Container> {
+  async pluginOfOtherImage(options: readonly string[] = []): Promise<Container> {
     const binary = join(tempDirectory("image-"), "kiseki");
     copyFileSync(KISEKI, binary);
-    const plugin = await this.plugin([], binary);
+    const plugin = await this.plugin(options, binary);
     plugin.ended = plugin.ended.finally(() => rmSync(binary, { force: true }));
     return plugin;
   }

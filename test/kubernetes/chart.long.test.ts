@@ -40,6 +40,8 @@ test.each([
   [`${EXTERNAL},plugin.cachemax=1G`, "cachemax"],
   [`${EXTERNAL},plugin.kubeletDir=kubelet`, "kubeletDir"],
   [`${EXTERNAL},plugin.maxVolumes=0`, "maxVolumes"],
+  [`${EXTERNAL},plugin.cacheShared=/var/kept`, "cacheShared"],
+  [`${EXTERNAL},plugin.cacheSharedTtl=week`, "cacheSharedTtl"],
 ])("%s is refused", async (values, message) => {
   expect(await helm(["template", "site"], values)).toMatchObject({ status: 1, stderr: expect.stringContaining(message) });
 });
@@ -73,6 +75,17 @@ test("the limits of a machine reach its plugin", async () => {
   );
   expect(await argsWith(EXTERNAL)).not.toContain("cache_encryption");
   expect(await argsWith(`${EXTERNAL},plugin.cacheEncryption=false`)).toContain('"-o","cache_encryption=off"');
+});
+
+test("kept pools are off by default, and are in a directory that the plugin has either way", async () => {
+  const plugin = async (values: string): Promise<unknown> => (await render(`${EXTERNAL},${values}`))["DaemonSet/site-plugin"];
+  const [off, on] = [await plugin("plugin.cacheDir=/nvme"), await plugin("plugin.cacheDir=/nvme,plugin.cacheShared=true")];
+  expect(JSON.stringify(off)).not.toContain("cache_shared");
+  expect(JSON.stringify(on)).toContain('"-o","cache_shared=/var/cache/kiseki/kept,cache_shared_ttl=7d"');
+  expect(JSON.stringify(await plugin("plugin.cacheShared=true,plugin.cacheSharedTtl=12h"))).toContain(',cache_shared_ttl=12h"');
+  const containers = [{ volumeMounts: expect.arrayContaining([{ name: "cache", mountPath: "/var/cache/kiseki" }]) }];
+  const volumes = expect.arrayContaining([{ name: "cache", hostPath: { path: "/nvme", type: "DirectoryOrCreate" } }]);
+  for (const each of [off, on]) expect(each).toMatchObject({ spec: { template: { spec: { containers, volumes } } } });
 });
 
 test.each([

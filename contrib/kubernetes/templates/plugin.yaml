@@ -60,6 +60,11 @@ spec:
             - -o
             - cache_encryption=off
             {{- end }}
+            {{- if $plugin.cacheShared }}
+            # In the volume `cache`, which every plugin has. So running mounts keep their pools after any change of this value.
+            - -o
+            - cache_shared=/var/cache/kiseki/kept{{ with $plugin.cacheSharedTtl }},cache_shared_ttl={{ . }}{{ end }}
+            {{- end }}
             {{- with $plugin.mountOptions }}
             - -o
             - {{ join "," . | quote }}

@@ -17,7 +17,11 @@ export function registerNode(csi: Command): void {
     .option("--token-file <file>", "service account token that proves this machine to the controller")
     .option("--state-dir <dir>", "directory for the volumes' grants and records; it must be on tmpfs", "/run/kiseki/csi")
     .option("--cache-dir <dir>", "directory of the volumes' disk caches", "/var/cache/kiseki/pools")
-    .option("--cache-max <size>", "size limit of all disk caches together; a volume without datasets gets a quarter by default", "50G")
+    .option(
+      "--cache-max <size>",
+      "size limit of all disk caches together, and separately of those in -o cache_shared; a volume without datasets gets a quarter by default",
+      "50G",
+    )
     .option("--memory-cache-max <size>", "largest cache_l1_max of a volume, and of a pod's inline volumes together", "1G")
     .option("--max-volumes <count>", "most volumes that this machine mounts at one time", "100")
     .option("--max-inline-volumes <count>", "most inline volumes of one Kubernetes namespace on this machine", "32")

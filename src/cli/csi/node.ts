@@ -1,7 +1,8 @@
 /** Implements `kiseki csi node`. */
 import { resolve } from "node:path";
 import { ConfigError } from "#common/config/config-error.ts";
-import { GivenOptions } from "#common/config/mount-config.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
 import { type MountOptionName, parseMountWords } from "#common/config/mount-options.ts";
 import { createLogger } from "#common/log.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
@@ -9,6 +10,7 @@ import { formatAddress } from "#common/protocol/address.ts";
 import { Survival } from "#csi/holder/survival.ts";
 import { ControllerClient } from "#csi/machine-api/client.ts";
 import type { ProgressFormat } from "#csi/node/datasets.ts";
+import type { KeptPoolSettings } from "#csi/node/kept-pools.ts";
 import { runPlugin } from "#csi/node/plugin.ts";
 import { parseCount } from "../shared/options/interval.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -39,6 +41,17 @@ function checkMountOptions(words: readonly string[]): void {
   for (const { name } of given) values.read(name);
 }
 
+/** The mounts also take these options from the plugin's environment and configuration files. @throws ConfigError */
+function keptPoolsOf(words: readonly string[], cacheDirectory: string): KeptPoolSettings | null {
+  const given = new GivenOptions(optionLayers(parseMountWords(words).given));
+  const path = given.path("cache_shared");
+  if (path === null) return null;
+  // A scrub of the disk caches would take the kept pools for those of dead mounts.
+  if (`${path}/`.startsWith(`${cacheDirectory}/`))
+    throw new ConfigError(`${given.source("cache_shared")}: ${path} is inside --cache-dir; choose a directory next to that`);
+  return { path, ttlMs: given.read("cache_shared_ttl") ?? KEPT_TTL_MS };
+}
+
 /** @throws ConfigError */
 function controllerOf({ controller: url, controllerCa: caFile, tokenFile }: NodePluginOptions): ControllerClient | null {
   if (url === undefined && caFile === undefined && tokenFile === undefined) return null;
@@ -66,6 +79,7 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
   ]);
   if (options.nodeName === "") throw new ConfigError("--node-name: expected the name of this machine's Node object");
   checkMountOptions(options.o ?? []);
+  const keptPools = keptPoolsOf(options.o ?? [], given.require("cache_dir"));
   const log = createLogger(given.require("log_level"));
   const settings = survivalSettings(options);
   await runPlugin({
@@ -76,6 +90,7 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
       dataAddresses: given.require("data_addr").map(formatAddress).join(),
       cacheDirectory: given.require("cache_dir"),
       cacheMaxBytes: given.require("cache_dir_max"),
+      keptPools,
       options: options.o ?? [],
     },
     limits: {
@@ -85,6 +100,7 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
       cacheMaxBytes: given.require("cache_dir_max"),
       inlineCacheMaxBytes: given.read("cache_l2_max"),
       memoryCacheMaxBytes: given.require("cache_l1_max"),
+      keepsDatasets: keptPools !== null,
     },
     controller: controllerOf(options),
     survival: new Survival({ ...settings, log }),

@@ -4,6 +4,7 @@
  */
 
 import { posix } from "node:path";
+import { withoutPoolIds } from "#client/cache/kept/hide-ids.ts";
 import { type ControlClient, ControlUnreachable } from "#client/control/client.ts";
 import type { ReportedProgress, StageEvent } from "#client/control/control.ts";
 import type { ReportedDataset } from "#client/control/stats.ts";
@@ -30,7 +31,9 @@ interface Job {
 }
 
 /** A failure of the staging, with a code that tells whether a later attempt can resume it. */
-function failureOf({ reason, message, exitStatus }: Extract<StageEvent, { type: "failed" }>["error"]): StatusError {
+function failureOf({ reason, message: full, exitStatus }: Extract<StageEvent, { type: "failed" }>["error"]): StatusError {
+  // The pod's author sees the message.
+  const message = withoutPoolIds(full);
   if (reason === "capacity")
     return new StatusError(
       Code.resourceExhausted,
@@ -43,6 +46,11 @@ function failureOf({ reason, message, exitStatus }: Extract<StageEvent, { type: 
 
 const interrupted = (cause?: unknown): StatusError =>
   new StatusError(Code.unavailable, "staging was interrupted by a restart or the end of the mount; the next attempt resumes it", { cause });
+
+/** The mount names a dataset from the namespace's root, and a volume from its subdir. */
+export function nameInMount({ subdir }: VolumeRecord, path: string): string {
+  return posix.resolve(subdir, `.${path}`);
+}
 
 export class Datasets {
   readonly #events: Events;
@@ -104,8 +112,7 @@ export class Datasets {
     const isStaged = (dataset: ReportedDataset): boolean => dataset.state === "complete";
     const staged = new Set((await control.status()).datasets.filter(isStaged).map(({ path }) => path));
     for (const path of paths) {
-      // The mount names a dataset from the namespace's root.
-      const name = posix.resolve(volume.subdir, `.${path}`);
+      const name = nameInMount(volume, path);
       if (!staged.has(name)) await this.#stage(volume, path, control.stage({ path: name }, stop), state);
     }
   }

@@ -2,12 +2,14 @@
  * What volumes may take of this machine. Their mounts run in the plugin's container, outside the limits of their pods. An administrator
  * writes a PersistentVolume, but any pod's author an inline volume, so those have limits of their own.
  */
+import type { ReportedDataset, ReportedStats } from "#client/control/stats.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
 import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { valuesOf } from "../volumes/mount-options.ts";
 import { InvalidVolume } from "../volumes/volume-error.ts";
+import { nameInMount } from "./datasets.ts";
 import { servedAt } from "./mounts.ts";
 import type { VolumeRecord } from "./records.ts";
 
@@ -29,6 +31,16 @@ export interface LimitSettings {
   readonly inlineCacheMaxBytes: number | null;
   /** The largest cache_l1_max of a volume, and the most that the inline volumes of a pod get by that option together. */
   readonly memoryCacheMaxBytes: number;
+  /** Whether mounts have cache_shared. A volume without datasets can then pin one too. */
+  readonly keepsDatasets: boolean;
+}
+
+/** The disk space that a volume keeps from being evicted. */
+interface Pins {
+  /** The bytes in its own disk cache. */
+  readonly ownBytes: number;
+  /** Its datasets in kept pools, which other volumes may hold too. */
+  readonly kept: readonly ReportedDataset[];
 }
 
 const isOfPod = ({ isInline, persistentVolume }: VolumeRecord): boolean => isInline && persistentVolume === null;
@@ -96,24 +108,54 @@ export class Limits {
 
   /**
    * Other volumes cannot evict pinned data. A dataset's size is known only after its staging, so this check follows that.
+   * @param datasets those of the attribute stage
    * @throws StatusError
    */
-  async requirePinsWithinShare(volume: VolumeRecord, others: readonly VolumeRecord[]): Promise<void> {
+  async requirePinsWithinShare(volume: VolumeRecord, datasets: readonly string[], others: readonly VolumeRecord[]): Promise<void> {
     if (!isOfPod(volume) || !(volume.hasDatasets || pinsAllReads(volume))) return;
-    const bytes = sum(await Promise.all([volume, ...inlineOfSameNamespace(volume, others)].map((each) => this.#pinnedBytes(each))));
-    if (bytes <= this.#inlineCacheMaxBytes) return;
+    await this.releaseExcess(volume, datasets, others);
+    if (await this.#isWithinShare(volume, others)) return;
     const cause = `the inline volumes of the pod's Kubernetes namespace would pin more than ${formatSize(this.#inlineCacheMaxBytes)} on this machine`;
     const remedy = "stage less, use a PersistentVolumeClaim, or raise the chart's plugin.inlineCacheMax (--inline-cache-max)";
     throw new StatusError(Code.resourceExhausted, `${cause}; ${remedy}`);
   }
 
-  async #pinnedBytes(volume: VolumeRecord): Promise<number> {
-    if (pinsAllReads(volume)) return this.diskCacheBytes(volume);
-    const served = volume.hasDatasets ? servedAt(volume.mountpoint) : null;
-    if (served === null) return 0;
-    return await served.control.stats().then(
-      ({ l2 }) => l2?.pinnedBytes ?? 0,
-      () => this.diskCacheBytes(volume),
-    );
+  /**
+   * A mount also pins each kept pool that its pod merely reads. Beyond the share, the volume releases those, and reads from the storage
+   * nodes instead. Never rejects.
+   * @param datasets those of the attribute stage, which stay
+   */
+  async releaseExcess(volume: VolumeRecord, datasets: readonly string[], others: readonly VolumeRecord[]): Promise<void> {
+    if (!isOfPod(volume) || !this.#settings.keepsDatasets) return;
+    const wanted = datasets.map((path) => nameInMount(volume, path));
+    const excess = (await this.#pinsOf(volume)).kept.filter(({ path }) => !wanted.includes(path));
+    if (excess.length === 0 || (await this.#isWithinShare(volume, others))) return;
+    this.#log.info({ volume: volume.id, pod: volume.pod }, "releasing the kept pools that the volume has not staged: --inline-cache-max");
+    const control = servedAt(volume.mountpoint)?.control;
+    // The kubelet's next call tries again.
+    await Promise.allSettled(excess.map(({ path }) => control?.release({ path })));
   }
+
+  /** A kept pool counts once, however many of the volumes hold it. */
+  async #isWithinShare(volume: VolumeRecord, others: readonly VolumeRecord[]): Promise<boolean> {
+    const pins = await Promise.all([volume, ...inlineOfSameNamespace(volume, others)].map((each) => this.#pinsOf(each)));
+    const pools = new Map(pins.flatMap(({ kept }) => kept).map(({ keptPool, bytes }) => [keptPool, bytes]));
+    return sum(pins.map(({ ownBytes }) => ownBytes)) + sum([...pools.values()]) <= this.#inlineCacheMaxBytes;
+  }
+
+  async #pinsOf(volume: VolumeRecord): Promise<Pins> {
+    const isAsked = this.#settings.keepsDatasets || (volume.hasDatasets && !pinsAllReads(volume));
+    const stats = isAsked ? await statsOf(volume) : "gone";
+    const kept = typeof stats === "string" ? [] : stats.datasets.filter(({ keptPool }) => keptPool !== undefined);
+    if (pinsAllReads(volume) || (stats === "silent" && volume.hasDatasets)) return { ownBytes: this.diskCacheBytes(volume), kept };
+    // The mount's figure includes its kept datasets.
+    const pinnedBytes = typeof stats === "string" ? 0 : (stats.l2?.pinnedBytes ?? 0);
+    return { ownBytes: Math.max(0, pinnedBytes - sum(kept.map(({ bytes }) => bytes))), kept };
+  }
+}
+
+/** "gone": no process serves the volume, perhaps because it was unmounted during the request. "silent": its process does not respond. */
+async function statsOf({ mountpoint }: VolumeRecord): Promise<ReportedStats | "gone" | "silent"> {
+  const served = servedAt(mountpoint);
+  return served === null ? "gone" : await served.control.stats().catch(() => (servedAt(mountpoint) === null ? "gone" : "silent"));
 }

@@ -78,7 +78,11 @@ export class PluginMetrics {
       stats?.node === undefined ? undefined : Date.parse(stats.node.credentialsExpire) / 1_000,
     );
     each("cache_bytes", "Size of the volume's disk cache, in bytes.", ({ stats }) => stats?.l2?.bytes);
-    each("staged_bytes", "Part of the disk cache that datasets pin, in bytes.", ({ stats }) => stats?.l2?.pinnedBytes);
+    each(
+      "staged_bytes",
+      "Size of the volume's staged datasets, including those in kept pools, in bytes.",
+      ({ stats }) => stats?.l2?.pinnedBytes,
+    );
     page.gauge("kiseki_csi_cache_limit_bytes", "Limit of the disk caches of all volumes, in bytes.", [[{}, this.#cacheMaxBytes]]);
     page.operations("kiseki_csi_call", "Calls of the kubelet", [[{}, this.#calls.snapshot()]]);
     page.process(processNumbers());

@@ -10,6 +10,7 @@ import { Code, StatusError } from "../grpc/status.ts";
 import { runKiseki } from "../holder/run-kiseki.ts";
 import type { Survival } from "../holder/survival.ts";
 import { detach } from "./binds.ts";
+import type { KeptPoolSettings } from "./kept-pools.ts";
 import { createDirectory, type VolumeRecord } from "./records.ts";
 
 const MOUNT_TYPE = "fuse.kiseki";
@@ -25,8 +26,10 @@ export interface MountSettings {
   /** The nodes' addresses, in the form of the option data_addr. */
   readonly dataAddresses: string;
   readonly cacheDirectory: string;
-  /** The cache limit of all volumes together. */
+  /** The cache limit of all volumes together, and also that of all kept pools. */
   readonly cacheMaxBytes: number;
+  /** null: datasets end with their volumes. */
+  readonly keptPools: KeptPoolSettings | null;
   /** The administrator's options for every mount. They override a volume's, which a pod's author may have chosen. */
   readonly options: readonly string[];
 }
@@ -118,13 +121,14 @@ export class Mounts {
     credentialsPath: string,
     diskCacheBytes: number,
   ): string[] {
-    const { dataAddresses, cacheDirectory, cacheMaxBytes, options: ofMachine } = this.#settings;
+    const { dataAddresses, cacheDirectory, cacheMaxBytes, keptPools, options: ofMachine } = this.#settings;
     const words = [`connect_timeout=${CONNECT_TIMEOUT}`, ...options, `cache_l2_max=${diskCacheBytes}`, ...ofMachine, "nosuid,nodev"];
     return [
       `--data-addr=${dataAddresses}`,
       `--credentials=${credentialsPath}`,
       `--cache-dir=${cacheDirectory}`,
       `--cache-dir-max=${cacheMaxBytes}`,
+      ...(keptPools === null ? [] : [`--cache-shared=${keptPools.path}`]),
       `--subdir=${subdir}`,
       "--allow-other",
       ...(namespace === null ? [] : [`--namespace=${namespace}`]),

@@ -6,7 +6,7 @@
  *   sharing.ts, limits.ts, kubelet-view.ts   their guards: whose mount a pod gets, how much it may take, and that the kubelet sees it
  *   mounts.ts     one kiseki mount for each volume, with its grant (grants.ts) and its datasets (datasets.ts)
  *   binds.ts      one bind mount for each pod, with its group (fs-group.ts, through root-calls.ts)
- *   upkeep.ts     the work between calls
+ *   upkeep.ts     the work between calls, such as the expiry of the datasets that outlive their volumes (kept-pools.ts)
  *   health.ts, metrics.ts, events.ts   what the kubelet, Prometheus and the pods' owners are told
  *
  * ../holder/survival.ts serves the sockets, and keeps the mounts alive across updates and kills.
@@ -26,6 +26,7 @@ import type { ControllerClient } from "../machine-api/client.ts";
 import { Datasets, type ProgressFormat } from "./datasets.ts";
 import { Events } from "./events.ts";
 import { Grants } from "./grants.ts";
+import { prepareKeptPools } from "./kept-pools.ts";
 import { type LimitSettings, Limits } from "./limits.ts";
 import { Locks } from "./locks.ts";
 import { PluginMetrics } from "./metrics.ts";
@@ -69,6 +70,8 @@ export async function runPlugin(job: PluginJob): Promise<void> {
   const { nodeName, controller, survival, log } = job;
   const records = new Records(job.stateDirectory);
   const cache = CacheDirectory.open(job.mounts.cacheDirectory);
+  const { keptPools } = job.mounts;
+  if (keptPools !== null) await prepareKeptPools(keptPools);
   const locks = new Locks(records.lockFile);
   const events = new Events(controller, log);
   const grants = new Grants({ records, locks, controller, events, log });
@@ -78,7 +81,7 @@ export async function runPlugin(job: PluginJob): Promise<void> {
   const inlineDirectory = createInlineDirectory(job.kubeletDirectory);
   const onUnmounted = (): void => upkeep.scrubSoon();
   const volumes = new Volumes({ inlineDirectory, records, limits, locks, mounts, grants, datasets, events, onUnmounted, log });
-  const upkeep = new Upkeep({ records, volumes, mounts, grants, events, cache, isActive: () => survival.isActive, log });
+  const upkeep = new Upkeep({ records, volumes, mounts, grants, events, cache, keptPools, isActive: () => survival.isActive, log });
   const metrics = new PluginMetrics(records, job.mounts.cacheMaxBytes);
   using _page = job.metricsAddress === null ? null : metrics.serve(job.metricsAddress);
   // A mount cannot be resumed with a grant that expired while no plugin ran.

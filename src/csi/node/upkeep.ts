@@ -1,4 +1,4 @@
-/** The work that no call of the kubelet asks for: renewing grants, noticing dead mounts, and wiping the caches that they leave. */
+/** The work that no call of the kubelet asks for: renewing grants, noticing dead mounts, wiping their caches, and expiring kept pools. */
 import { setTimeout } from "node:timers/promises";
 import { scrubInBackground } from "#client/assembly/background-scrub.ts";
 import type { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
@@ -6,6 +6,7 @@ import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import type { Events } from "./events.ts";
 import type { Grants } from "./grants.ts";
+import { expireKeptPools, type KeptPoolSettings } from "./kept-pools.ts";
 import { type Mounts, servedAt } from "./mounts.ts";
 import type { Records, VolumeRecord } from "./records.ts";
 import { boundTargets, type Volumes } from "./volumes.ts";
@@ -14,6 +15,8 @@ import { boundTargets, type Volumes } from "./volumes.ts";
 const ROUND_MS = 2_000;
 /** A round examines this many mounts, in turn. That costs the plugin and the mount milliseconds, so it must not grow with their number. */
 const MOUNTS_PER_ROUND = 3;
+/** Kept pools are expired at this interval, and after each unmount. That is precise enough for a cache_shared_ttl of days. */
+const EXPIRY_MS = 3_600_000;
 
 export interface UpkeepOptions {
   readonly records: Records;
@@ -22,6 +25,7 @@ export interface UpkeepOptions {
   readonly grants: Grants;
   readonly events: Events;
   readonly cache: CacheDirectory;
+  readonly keptPools: KeptPoolSettings | null;
   /** Whether this plugin is in charge. It is false while another plugin has the machine's volumes. */
   readonly isActive: () => boolean;
   readonly log: Logger;
@@ -35,6 +39,8 @@ export class Upkeep {
   readonly #lost = new Set<string>();
   /** Whether the cache directory needs a scrub. It is true at the start, for the caches from before a reboot. */
   #isScrubDue = true;
+  /** The performance.now() from which the kept pools are due for expiry. */
+  #expiryAtMs = 0;
   /** The index of the volume whose mount is examined next. */
   #next = 0;
 
@@ -44,6 +50,7 @@ export class Upkeep {
 
   scrubSoon(): void {
     this.#isScrubDue = true;
+    this.#expiryAtMs = 0;
   }
 
   /** Never resolves, and does not keep the process alive. */
@@ -74,6 +81,8 @@ export class Upkeep {
     }
     for (const id of this.#lost) if (!volumes.some((volume) => volume.id === id)) this.#lost.delete(id);
     if (this.#isScrubDue) this.#start("the disk cache", () => this.#scrub(volumes));
+    const { keptPools } = this.#options;
+    if (keptPools !== null && performance.now() >= this.#expiryAtMs) this.#start("the kept pools", () => this.#expire(keptPools, volumes));
   }
 
   async #replaceIfRefused(volume: VolumeRecord): Promise<void> {
@@ -107,5 +116,13 @@ export class Upkeep {
     await Promise.all(volumes.map(({ mountpoint }) => mounts.find(mountpoint)));
     this.#isScrubDue = false;
     await scrubInBackground(cache, log);
+  }
+
+  async #expire(keptPools: KeptPoolSettings, volumes: readonly VolumeRecord[]): Promise<void> {
+    const { mounts, log } = this.#options;
+    // A killed mount holds no pool until it is resumed.
+    await Promise.all(volumes.map(({ mountpoint }) => mounts.find(mountpoint)));
+    this.#expiryAtMs = performance.now() + EXPIRY_MS;
+    await expireKeptPools(keptPools, log);
   }
 }

@@ -147,7 +147,7 @@ export class Volumes {
     if (pending === null) return;
     const finish = async (): Promise<void> => {
       await datasets.untilStaged(pending.volume, publication.datasets, pending.served.control, signal);
-      await limits.requirePinsWithinShare(pending.volume, this.#others(id));
+      await limits.requirePinsWithinShare(pending.volume, publication.datasets, this.#others(id));
       await this.#inTurn(id, () => this.#bind(publication), signal);
     };
     await (publication.volume.isInline ? this.#orUndo(id, finish) : finish());
@@ -260,7 +260,7 @@ export class Volumes {
 
   /** The first step of publishing. null: the pod has the volume already. */
   async #prepare(publication: Publication): Promise<Mounted | null> {
-    const { records, datasets, events } = this.#options;
+    const { records, datasets, limits, events } = this.#options;
     const { target, pod } = publication;
     const { volume, served } = publication.volume.isInline ? await this.#mountNew(publication) : await this.#mountStaged(publication);
     const bound = volumeAt(target);
@@ -279,6 +279,7 @@ export class Volumes {
     if (isReadOnly !== (publication.isReadOnly || hasFlag(served.mount, "ro")))
       throw new StatusError(Code.alreadyExists, `volume ${volume.id} is published at ${target}, ${isReadOnly ? "read-only" : "writable"}`);
     datasets.restage(volume, publication.datasets, served.control);
+    if (volume.isInline) void limits.releaseExcess(volume, publication.datasets, this.#others(volume.id));
     return null;
   }
 

@@ -25,6 +25,8 @@ test.each([
   ["defaults", "not allowed"],
   ["remount", "not allowed"],
   ["pool_id=0", "not allowed"],
+  ["cache_shared=a", "not allowed"],
+  ["cache_shared_ttl=1s", "not allowed"],
   ["acl,log_file=a", "not allowed"],
   ["ro=false", "takes no value"],
   ["timeo", "expected timeo=VALUE"],

@@ -43,7 +43,7 @@ export class TestMachine {
   readonly args: string[];
   readonly #plugins: Bun.Subprocess[] = [];
 
-  constructor(node: TestNode, ...args: string[]) {
+  constructor(node: Pick<TestNode, "addr">, ...args: string[]) {
     chmodSync(this.directory, 0o755);
     mkdirSync(join(this.kubelet, "plugins_registry"), { recursive: true });
     const directories = ["--kubelet-dir", this.kubelet, "--state-dir", this.state, "--cache-dir", this.cache];
@@ -111,16 +111,19 @@ export class TestMachine {
   }
 }
 
+/** The part of a machine that makes calls. */
+type Kubelet = Pick<TestMachine, "kubelet" | "csi">;
+
 export class TestVolume {
   readonly id: string;
   readonly stagingPath: string;
-  readonly #machine: TestMachine;
+  readonly #machine: Kubelet;
   readonly #options: VolumeOptions;
   readonly #isInline: boolean;
   readonly #name: string;
   readonly #kubelet: string;
 
-  constructor(machine: TestMachine, id: string, options: VolumeOptions, isInline: boolean) {
+  constructor(machine: Kubelet, id: string, options: VolumeOptions, isInline: boolean) {
     this.#machine = machine;
     this.id = id;
     this.#options = options;

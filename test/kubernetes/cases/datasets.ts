@@ -3,9 +3,22 @@ import { expect } from "bun:test";
 import { eventually } from "../cluster/wait.ts";
 import { claim, pod } from "../objects.ts";
 import { runSection } from "../page.ts";
-import { asAdministrator, cluster, clusterTest, eventsOf, field, inPod, remove, start, volumeOf } from "../site.ts";
+import {
+  asAdministrator,
+  cluster,
+  clusterTest,
+  driverSettled,
+  eventsOf,
+  field,
+  inPod,
+  remove,
+  setValues,
+  start,
+  volumeOf,
+} from "../site.ts";
 
 const SUMS = "sha256sum train/*";
+const KEPT = "/var/cache/kiseki-csi/kept";
 
 export function datasetCases(): void {
   clusterTest("a training job reads a snapshot that was staged before it started, with events and without a copy", async () => {
@@ -38,5 +51,23 @@ export function datasetCases(): void {
     await eventually("the refusal", async () => expect(await eventsOf("forbidden")).toMatch(/^ProvisioningFailed: .*datasets/m));
     expect(await field("pvc/forbidden", ".status.phase")).toBe("Pending");
     await remove("pvc/forbidden");
+  });
+
+  clusterTest("[POD-14] a machine keeps a staged dataset for a later pod", async () => {
+    const { node2 } = cluster.workers;
+    const sums = await cluster.control.shell(SUMS);
+    await runSection(cluster.control, "Fetch a dataset once for all pods");
+    await driverSettled();
+    const pools: string[] = [];
+    for (const name of ["first", "later"]) {
+      await start(pod(name, "dataset", { on: "node2" }));
+      expect(await inPod(name, `cd /data; ${SUMS}`)).toBe(sums);
+      await remove(`pod/${name}`);
+      await eventually("the unmount", async () => expect(await node2.shell("cat /proc/mounts")).not.toContain("datasets"));
+      pools.push(await node2.shell(`ls ${KEPT}/*/kept.json`));
+    }
+    expect(pools).toEqual([expect.stringMatching(/^\S+\s*$/), pools[0]]);
+    await setValues("plugin.cacheShared=false");
+    await node2.shell(`rm -r ${KEPT}`);
   });
 }
