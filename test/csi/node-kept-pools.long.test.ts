@@ -112,6 +112,6 @@ test("[POD-14] the error of a staging on a faulty disk does not name its pool", 
   renameSync(join(building, id, "files"), join(tempDirectory("lost-"), "files"));
   writeFileSync(join(building, id, "files"), "");
   relay.roundTripMs = 0;
-  expect(await failure).toContain(`/...${id.slice(-8)}/`);
+  expect(await failure).toContain("/.../");
   expect(await failure).not.toContain(id);
 });

@@ -3,10 +3,8 @@ import { withoutPoolIds } from "./hide-ids.ts";
 
 const ID = "0123456789abcdef01234567deadbeef";
 
-test("each id in a path keeps only its last digits", () => {
-  expect(withoutPoolIds(`rename '/k/build/t/${ID}' -> '/k/${ID}.report'`)).toBe(
-    "rename '/k/build/t/...deadbeef' -> '/k/...deadbeef.report'",
-  );
+test("each id in a path is removed", () => {
+  expect(withoutPoolIds(`rename '/k/build/t/${ID}' -> '/k/${ID}.report'`)).toBe("rename '/k/build/t/...' -> '/k/....report'");
 });
 
 test("other hexadecimal names stay", () => {
