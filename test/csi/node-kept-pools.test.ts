@@ -107,8 +107,10 @@ test("[POD-14, KEPT-5] a new plugin deletes the expired pools, but that of a run
 test("[POD-14] the plugin does not start with a directory that is unfit for kept pools", async () => {
   const open = tempDirectory("open-");
   await runOk("chmod", ["777", open]);
+  const full = tempDirectory("full-");
+  await Bun.write(join(full, "thesis"), "");
   for (const [directory, cause] of [
-    [join(machine.cache, "kept"), "is inside --cache-dir"],
+    [full, "has other files"],
     [join(open, "kept"), `others can write to ${open}`],
   ]) {
     const result = await run(KISEKI, ["csi", "node", ...machine.args, "-o", `cache_shared=${directory}`]);

@@ -97,6 +97,13 @@ test("[KEPT-5] unused pools give way to a private staging on their disk, but onl
   await mount.unmount();
 });
 
+test("[KEPT-10] a scrub of cache_dir spares a directory of kept pools in it", async () => {
+  const cacheDir = dirname(sharedPath());
+  const pool = await site.keep(join(cacheDir, "shared"), "train");
+  expect(await runOk(KISEKI, ["scrub", "--cache-dir", cacheDir])).toBe(`${cacheDir}: nothing to scrub\n`);
+  expect(await keptIn(dirname(pool))).toMatchObject([{ state: "complete" }]);
+});
+
 test("[KEPT-10] the status shows size and last use, and a scrub deletes the pools that have long been unused", async () => {
   const shared = sharedPath();
   const [a, b] = [await site.keep(shared, "a"), await site.keep(shared, "b")] as [string, string];

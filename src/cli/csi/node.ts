@@ -42,13 +42,10 @@ function checkMountOptions(words: readonly string[]): void {
 }
 
 /** The mounts also take these options from the plugin's environment and configuration files. @throws ConfigError */
-function keptPoolsOf(words: readonly string[], cacheDirectory: string): KeptPoolSettings | null {
+function keptPoolsOf(words: readonly string[]): KeptPoolSettings | null {
   const given = new GivenOptions(optionLayers(parseMountWords(words).given));
   const path = given.path("cache_shared");
   if (path === null) return null;
-  // A scrub of the disk caches would take the kept pools for those of dead mounts.
-  if (`${path}/`.startsWith(`${cacheDirectory}/`))
-    throw new ConfigError(`${given.source("cache_shared")}: ${path} is inside --cache-dir; choose a directory next to that`);
   return { path, ttlMs: given.read("cache_shared_ttl") ?? KEPT_TTL_MS };
 }
 
@@ -79,7 +76,7 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
   ]);
   if (options.nodeName === "") throw new ConfigError("--node-name: expected the name of this machine's Node object");
   checkMountOptions(options.o ?? []);
-  const keptPools = keptPoolsOf(options.o ?? [], given.require("cache_dir"));
+  const keptPools = keptPoolsOf(options.o ?? []);
   const log = createLogger(given.require("log_level"));
   const settings = survivalSettings(options);
   await runPlugin({

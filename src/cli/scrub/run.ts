@@ -5,7 +5,7 @@ import { join, resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
-import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import { CacheDirectory, KEPT_BUILD } from "#client/cache/pool/cache-directory.ts";
 import { type ScrubbedPool, scrub } from "#client/cache/pool/scrub.ts";
 import { defaultCacheDir } from "#common/config/cache-dir.ts";
 import { cacheDirTemplates, optionLayers } from "#common/config/config-file.ts";
@@ -74,7 +74,7 @@ async function scrubKeptDirectories(limits: KeptLimits | null, options: ScrubCom
   becomeOwner(path);
   using directory = await KeptDirectory.existing(path);
   if (directory !== null) await scrubKept(directory, limits, options);
-  else if (existsSync(join(path, "build")))
+  else if (existsSync(join(path, KEPT_BUILD)))
     throw new CommandError(ExitStatus.failure, `cache_shared ${path}: is not yours, or others can change it; run the command as its owner`);
   else if (options.json !== true && options.watch === undefined) process.stdout.write(`${printable(path)}: nothing to scrub\n`);
 }

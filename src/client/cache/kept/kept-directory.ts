@@ -14,7 +14,7 @@ import { chmod, lstat, mkdir, readdir, realpath, rm, stat, truncate, writeFile }
 import { basename, dirname, join } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { syncPathInBackground } from "#common/process/replace-file.ts";
-import { CacheDirectory } from "../pool/cache-directory.ts";
+import { CacheDirectory, KEPT_BUILD } from "../pool/cache-directory.ts";
 import { CacheDirectoryError } from "../pool/cache-error.ts";
 import type { Pool } from "../pool/pool.ts";
 import { POOL_KEY_FILE } from "../pool/pool-key.ts";
@@ -26,7 +26,6 @@ import { currentBoot, type KeptRecord, RECORD_FILE, type RecordHead, readRecord 
 import { reasonToDistrust } from "./kept-trust.ts";
 import { holdersOf, lastUseMs, noteUse, USE_LOCK, usersOf } from "./kept-users.ts";
 
-const BUILD = "build";
 const DELETED = ".deleted";
 export const KEPT_ID_PATTERN = /^[0-9a-f]{32}$/;
 const GROUP_OR_OTHERS_READ = constants.S_IRGRP | constants.S_IROTH;
@@ -53,7 +52,7 @@ export class KeptDirectory implements Disposable {
 
   private constructor(path: string) {
     this.path = path;
-    this.build = CacheDirectory.open(join(path, BUILD));
+    this.build = CacheDirectory.open(join(path, KEPT_BUILD));
   }
 
   /**
@@ -73,7 +72,7 @@ export class KeptDirectory implements Disposable {
     const reason = await reasonToDistrust(real);
     if (reason !== null) throw refused(reason, "choose a directory that only you and root can change");
     const names = await readdir(real);
-    if (!names.includes(BUILD) && names.some((name) => name !== "lost+found"))
+    if (!names.includes(KEPT_BUILD) && names.some((name) => name !== "lost+found"))
       throw refused("has other files", "choose a new or empty directory");
     const directory = new KeptDirectory(real);
     await chmod(real, (await stat(real)).mode & 0o7777 & ~GROUP_OR_OTHERS_READ);
@@ -83,7 +82,7 @@ export class KeptDirectory implements Disposable {
   /** Returns null unless this user has kept pools at `path`. It creates nothing. */
   static async existing(path: string): Promise<KeptDirectory | null> {
     const real = await realpath(path).catch(() => null);
-    const isOwn = real !== null && (await isOwnWritable(real)) && (await isOwnWritable(join(real, BUILD)).catch(() => false));
+    const isOwn = real !== null && (await isOwnWritable(real)) && (await isOwnWritable(join(real, KEPT_BUILD)).catch(() => false));
     return isOwn && (await reasonToDistrust(real)) === null ? new KeptDirectory(real) : null;
   }
 

@@ -1,6 +1,7 @@
 /** Derives a mount's problems and warnings from its statistics. */
 
 import { describeExpiry } from "#client/assembly/credentials/expiry-messages.ts";
+import { withoutPoolIds } from "#client/cache/kept/hide-ids.ts";
 import type { MountReport } from "#client/control/mount-report.ts";
 import type { MountActivity } from "#client/control/mount-view.ts";
 import type { CacheStats, ReportedStats } from "#client/control/stats.ts";
@@ -26,7 +27,8 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
     problems.push(`no storage node since ${node.lostSince ?? "the start"}${node.refusal === null ? "" : `: ${node.refusal}`}`);
   if (activity.workers === 0) problems.push("no chunk worker runs, so transfers of content fail");
   if (node.lies > 0) problems.push(`the storage node sent ${node.lies} invalid responses: see the log`);
-  if (l2 !== null && l2.outOfUse !== null) problems.push(`the disk cache is out of use: ${l2.outOfUse}`);
+  // Every user of the mount can read its report.
+  if (l2 !== null && l2.outOfUse !== null) problems.push(`the disk cache is out of use: ${withoutPoolIds(l2.outOfUse)}`);
   if (node.connected && activity.stall !== null)
     problems.push(`the storage node does not accept acknowledged changes (${activity.stall}); the mount keeps them and retries`);
   const loss = describeLosses(activity.losses);

@@ -2,7 +2,7 @@
  * Holds all the disk space of a run from its start, in a file. Reservations show only within one cache_dir, and each job can have its own.
  * Runs that fit only one by one would otherwise all fetch until the disk is full, and all fail.
  *
- * The file is unlinked while it is empty. So the kernel frees its space when the process dies, and no scrub overwrites it.
+ * In a mount's own pool, the file is unlinked while it is empty. So the kernel frees its space when the process dies, and no scrub overwrites it.
  */
 import { type FileHandle, open, rm } from "node:fs/promises";
 import { constants } from "node:os";

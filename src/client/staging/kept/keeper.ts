@@ -2,6 +2,7 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { CacheCapacityExceeded } from "#client/cache/disk/staging-error.ts";
+import { withoutPoolIds } from "#client/cache/kept/hide-ids.ts";
 import { KEPT_ID_PATTERN, KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { clearReport, markCorrupt, matchChecksums } from "#client/cache/kept/kept-health.ts";
 import { KEPT_FORMAT, type Origin } from "#client/cache/kept/kept-record.ts";
@@ -175,8 +176,8 @@ export class Keeper {
   }
 
   #warn(error: unknown): void {
-    // The id is a secret, and other users may read this log.
-    const message = `a kept pool is not used: ${messageOf(error).replaceAll(/[0-9a-f]{24}(?=[0-9a-f]{8})/g, "...")}`;
+    // The Prolog shows this warning to the job, which may not be allowed to know the id.
+    const message = `a kept pool is not used: ${withoutPoolIds(messageOf(error))}`;
     this.#options.log.warn({}, message);
     warnAtStartup(message);
   }
