@@ -130,6 +130,15 @@ export class SlurmCluster {
     return await this.ok(`squeue --noheader --states=all --jobs=${job} --format=%T`);
   }
 
+  /**
+   * The state of each node with its flags, such as IDLE or IDLE+DRAIN. It omits PLANNED, which says nothing about the node's health: the
+   * backfill scheduler sets that flag for a pending job, and leaves it after the job's end, until a later cycle.
+   */
+  async nodeStates(): Promise<string[]> {
+    const states = (await this.ok("scontrol show nodes")).match(/(?<=^ +State=)\S+/gm) ?? [];
+    return states.map((state) => state.replace("+PLANNED", ""));
+  }
+
   /** Waits until a script succeeds. */
   async until(script: string): Promise<void> {
     await this.untilTrue(script, async () => (await this.root(script)).status === 0);

@@ -32,6 +32,7 @@ const configure = (...more: string[]): Promise<string> => slurm.ok(`cat > ${CONF
 const proceed = (job: string): Promise<string> => slurm.ok(`touch ~jobuser/go-${job}`);
 const stored = (name: string): Promise<string> => slurm.ok(`cat /mnt/observer/${name}`);
 const firstNodeState = (): Promise<string> => slurm.ok("sinfo --noheader --nodes=compute1 --format=%T");
+const untilIdle = (): Promise<void> => slurm.untilTrue("idle nodes", async () => String(await slurm.nodeStates()) === "IDLE,IDLE");
 
 /** Submits a script to the first node, and returns the job's id when it waits. */
 async function start(options: string, script: string): Promise<string> {
@@ -78,7 +79,7 @@ afterEach(async () => {
   const leftovers = "find /var/cache/kiseki /run/kiseki-slurm -mindepth 1 -maxdepth 1 2> /dev/null || true";
   expect([await slurm.ok(leftovers), await onSecondNode(leftovers)]).toEqual(["", ""]);
   await slurm.until("! pgrep -u jobuser && ! pgrep -f 'renew-grant[.]sh'");
-  expect(await slurm.ok("sinfo --noheader --format=%T")).toBe("idle");
+  expect(await slurm.nodeStates()).toEqual(["IDLE", "IDLE"]);
 });
 
 test("[OUTAGE-5] the Epilog ends a mount that a later job's container and a login shell still have", async () => {
@@ -125,7 +126,7 @@ test("a job whose Prolog fails is requeued and held", async () => {
   await slurm.until(`squeue --noheader --jobs=${job} --format='%T %r' | grep -q '^PENDING .*held'`);
   await slurm.until("sinfo --noheader --nodes=compute1 --format=%T | grep -qx drained");
   await slurm.ok(`scancel ${job}; scontrol update NodeName=compute1 State=RESUME`);
-  await slurm.until("test $(sinfo --noheader --format=%T | paste -s -d ,) = idle");
+  await untilIdle();
 });
 
 test("with PrivateData=jobs, grant.sh tells a user who cannot see the job what to do", async () => {
@@ -201,5 +202,5 @@ test("[GRANT-4] after a revocation the Epilog fails if data is unflushed, wipes 
   expect((await slurm.byHand("epilog.sh", Number(job))).status).toBe(0);
   expect(await stored("kept")).toBe("first;second;");
   await slurm.ok("scontrol update NodeName=compute1 State=RESUME");
-  await slurm.until("test $(sinfo --noheader --format=%T | paste -s -d ,) = idle");
+  await untilIdle();
 });

@@ -53,7 +53,6 @@ async function configure(...settings: string[]): Promise<void> {
 
 const checkpointOf = (job: string): Promise<string> => slurm.ok(`cat /mnt/observer/checkpoint-${job}`);
 const started = (job: string): Promise<void> => slurm.until(`test -e ~jobuser/started-${job}`);
-const nodeState = (): Promise<string> => slurm.ok("sinfo --noheader --format=%T");
 
 const byHand: SlurmCluster["byHand"] = (...args) => slurm.byHand(...args);
 
@@ -86,7 +85,7 @@ afterEach(async () => {
     find /tmp/kiseki-cache-* -type f -size +0 2> /dev/null || true`;
   expect(await slurm.ok(leftovers)).toBe("/mnt/observer");
   await slurm.until("! pgrep -u jobuser && ! pgrep -f 'renew-grant[.]sh'");
-  expect(await nodeState()).toBe("idle");
+  expect(await slurm.nodeStates()).toEqual(["IDLE"]);
 });
 
 // The first test, because the page names its jobs' ids. Slurm has had the page's slurm.conf since its start, and GRANT-4 uses the SSH key.
