@@ -31,13 +31,21 @@ if ! [[ ${SLURM_JOB_ID:-} =~ ^[0-9]+$ ]]; then
   exit 1
 fi
 # The job's cache_dir. Next to it: .log (staging daemon and mount), .mnt and .results (the Prolog's mountpoints), .run (their runtime
-# directory) and .tenant (the tenant of the job's account).
+# directory), .tenant (the tenant of the job's account) and .shared (the job's cache_shared, with links to its kept pools).
 # shellcheck disable=SC2034 # used by the scripts that source this
 JOB_FOLDER=$KISEKI_SLURM_ROOT/job-$SLURM_JOB_ID
-# For each job: .env, .warning, .failed and .grant, which task-prolog.sh reads; .lock and .renewal. The path is fixed, so that the TaskProlog needs no settings.
+# For each job: .env, .warning, .failed and .grant, which task-prolog.sh reads; .lock, .renewal and .root-grant. The path is fixed, so that the TaskProlog needs no settings.
 STATE=/run/kiseki-slurm
 JOB_GRANT=$STATE/job-$SLURM_JOB_ID.grant
 JOB_RENEWAL=$STATE/job-$SLURM_JOB_ID.renewal
+# Root stages with its own copy of the grant, because the user could put other certificates and keys into JOB_GRANT.
+# shellcheck disable=SC2034 # used by the scripts that source this
+ROOT_GRANT=$STATE/job-$SLURM_JOB_ID.root-grant
+# Root's kept pools, for KISEKI_STAGE_SHARED.
+SHARED=$KISEKI_SLURM_ROOT/shared
+# Root's links to the job's kept pools, which protect these from eviction. No user can change the links, and a reboot deletes them.
+# shellcheck disable=SC2034 # used by the scripts that source this
+JOB_PINS=$STATE/pins-of-job-$SLURM_JOB_ID
 # The logs of ended jobs stay as long as those of kiseki run. Only their end is kept, because a job's user can append to its log.
 KEPT_LOGS=/var/log/kiseki/slurm
 KEPT_LOG_DAYS=7
@@ -46,11 +54,12 @@ KEPT_LOG_BYTES=1048576
 # write_file OWNER MODE PATH: replaces a file with standard input. The install of uutils cannot do that from a pipe.
 write_file() { rm -f "$3" && (umask 077 && set -C && cat >"$3") && chmod "$2" "$3" && chown "$1" "$3"; }
 
-# has_ended JOB_ID: true only if Slurm says so. Without SLURM_CONF, which slurmd always sets, there is no Slurm to ask.
+# has_ended JOB_ID [NODE]: true only if Slurm says so. Without SLURM_CONF, which slurmd always sets, there is no Slurm to ask.
+# With NODE, it is also true for a requeued job that is pending, or runs on other nodes.
 has_ended() {
   [ -n "${SLURM_CONF:-}" ] || return 0
   local state
-  state=$(squeue --noheader --states=all --jobs="$1" --format=%T 2>&1 </dev/null)
+  state=$(squeue --noheader --states=all --jobs="$1" ${2:+"--nodelist=$2"} --format=%T 2>&1 </dev/null) && [[ -n ${2:-} && -z $state ]] && return 0
   case $state in
     *'Invalid job id'* | BOOT_FAIL | CANCELLED | COMPLETED | DEADLINE | FAILED | NODE_FAIL | OUT_OF_MEMORY | PREEMPTED | TIMEOUT) return 0 ;;
     *) return 1 ;;
@@ -88,6 +97,9 @@ kiseki_as() {
   # Descriptor 9 is the Prolog's lock, which a daemon must not keep.
   (cd / && exec "${become[@]}" env -i "${settings[@]}" "$KISEKI" "$@") 9>&- </dev/null
 }
+
+# kiseki_shared ARGUMENT...: runs kiseki as root on the kept pools. It prints only the errors, and hides the pools' secret ids in them.
+kiseki_shared() { kiseki_as root "$SHARED" "$@" --cache-shared "$SHARED" 2>&1 >/dev/null | sed -E 's/[0-9a-f]{32}/POOL/g'; }
 
 # is_mounted PATH: asks the kernel's table, not the mount, which root may not enter.
 is_mounted() { findmnt --nocanonicalize --types fuse.kiseki --mountpoint "$1" >/dev/null; }
@@ -130,8 +142,8 @@ clear_folder() {
     umount --internal-only --no-canonicalize --lazy "$mountpoint" || return 1
   done
   # rm must not enter a mount. BusyBox lacks --one-file-system, and some releases of uutils ignore it.
-  ! has_mounts "$1" "$1.mnt" "$1.results" "$1.run" || return 1
+  ! has_mounts "$1" "$1.mnt" "$1.results" "$1.run" "$1.shared" || return 1
   keep_log "$1" || say "$1.log could not be saved in $KEPT_LOGS"
   # With whatever else the job has put there.
-  rm -rf -- "$1" "$1.mnt" "$1.results" "$1.run" "$1.log" "$1.env" "$1.tenant"
+  rm -rf -- "$1" "$1.mnt" "$1.results" "$1.run" "$1.log" "$1.env" "$1.tenant" "$1.shared"
 }

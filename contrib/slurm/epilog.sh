@@ -17,6 +17,15 @@ revoke_grant() {
   rm -f "$JOB_GRANT"
 }
 
+# The scrub records the last use of the pinned pools, so the job's pins go after it. Kept pools are encrypted, so a failure drains no node.
+release_kept_pools() {
+  local output
+  [ ! -d "$SHARED" ] || output=$(kiseki_shared scrub) || say "$SHARED was not scrubbed: ${output##*kiseki: }"
+  rm -rf "$JOB_PINS"
+}
+# At the exit, so that deleting old pools never delays the flush, and a failed Epilog pins nothing.
+trap release_kept_pools EXIT
+
 stop_renewal
 for file in "$STATE/job-$SLURM_JOB_ID".*; do
   [ "$file" = "$JOB_GRANT" ] || rm -f "$file"

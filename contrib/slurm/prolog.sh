@@ -16,19 +16,31 @@ HERE=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 UNREACHABLE=3
 JOB_STATE=$STATE/job-$SLURM_JOB_ID
 JOB_LOG=$JOB_FOLDER.log
+# A manifest reserves this much at a time. If that fails, kiseki's error names no size.
+MANIFEST_STEP_BYTES=$((8 * 1024 * 1024))
+# The directories of a new pool take up to this much, which kiseki's error does not count.
+POOL_LAYOUT_BYTES=$((2 * 1024 * 1024))
+
+# is_starting JOB_ID: whether that job's Prolog is running.
+is_starting() { [ -e "$STATE/job-$1.lock" ] && ! flock --nonblock --shared 8 8<"$STATE/job-$1.lock"; }
 
 # Directories whose Epilog never ran, as after a crash of the node. An idle one can also belong to a job that is starting, or is between two mounts.
 for folder in "$KISEKI_SLURM_ROOT"/job-*; do
   id=${folder##*/job-}
   [[ $id =~ ^[0-9]+$ && -d $folder ]] || continue
-  if [ -e "$STATE/job-$id.lock" ] && ! flock --nonblock --shared 8 8<"$STATE/job-$id.lock"; then continue; fi
+  is_starting "$id" && continue
   is_in_use "$folder" && continue
   if [ "$id" = "$SLURM_JOB_ID" ] || has_ended "$id"; then
     clear_folder "$folder" && rm -f "$STATE/job-$id".*
   fi
 done 2>/dev/null
+# A job whose Epilog never ran loses its pins, even if a process that it has left keeps its directory in use.
+for pins in "$STATE"/pins-of-job-*; do
+  id=${pins##*-}
+  if [ -d "$pins" ] && has_ended "$id" "${SLURMD_NODENAME:-}" && ! is_starting "$id"; then rm -rf "$pins"; fi
+done 2>/dev/null
 stop_renewal
-rm -f "$JOB_STATE".*
+rm -rf "$JOB_STATE".* "$JOB_PINS"
 
 datasets=${KISEKI_DATASETS:-}
 mounts=no
@@ -86,6 +98,8 @@ report() {
 
 discard() {
   pool=
+  links=
+  rm -rf "$JOB_PINS"
   [ -d "$JOB_FOLDER" ] || return 0
   ! is_mounted "$JOB_FOLDER.mnt" || as_user umount --disconnect "$JOB_FOLDER.mnt" >/dev/null
   as_user stage --release-all >/dev/null
@@ -151,12 +165,55 @@ get_grant() {
   grant=$(ask_issuer issue 2>>"$ERRORS") || return
   [ -n "$grant" ] || return 0
   printf '%s\n' "$grant" | tell_job grant || return
+  if [[ ${KISEKI_STAGE_SHARED:-no} = yes && -n $datasets && -n ${KISEKI_SNAPSHOT:-} ]]; then
+    write_file "$EUID" 400 "$ROOT_GRANT" <<<"$grant" 2>>"$ERRORS" || return
+  fi
   start_renewal || say "the grant of job $SLURM_JOB_ID will not be renewed"
 }
 
+links=
+# stage_shared SECONDS --dataset=PATH...: root stages into kept pools, so that no user can change what another reads.
+stage_shared() {
+  local output status copy=$JOB_FOLDER.shared
+  mkdir -m 700 "$JOB_PINS" || return 1
+  # A log file that the site has configured could reveal the pools' ids.
+  output=$(kiseki_shared stage --keep --link-into "$JOB_PINS" --credentials "$ROOT_GRANT" --log-file - --timeout "$1" "${@:2}")
+  status=$?
+  [ -z "$output" ] || printf '%s\n' "$output" | tee -a "$JOB_LOG" >&2
+  ((status == 0)) || return $status
+  # The user gets a copy of the links, so that root never looks into a directory of the user's. An earlier run of the job may have left one.
+  ! has_mounts "$copy" && rm -rf "$copy" && (umask 077 && cp -RP "$JOB_PINS" "$copy") && chmod 500 "$copy" && chown "$(job_owner)" "$copy" || return 1
+  links=$copy
+} 2>>"$ERRORS"
+
+# kept_pools: prints the paths of the finished and unfinished kept pools.
+kept_pools() { printf '%s\n' "$SHARED"/*/ "$SHARED"/build/*/*/; }
+
+# make_space: deletes unused kept pools, which the user's daemon cannot do. False: the last staging has not failed for lack of disk space.
+make_space() {
+  local full='CacheCapacityExceeded: not enough free space( for ([0-9]+) more bytes)? in the cache, which has ([0-9]+) of ([0-9]+) bytes in use;[^:]*$'
+  [[ -d $SHARED && $(tail -n 1 "$ERRORS") =~ $full ]] || return 1
+  local needed=$((10#${BASH_REMATCH[3]} + 10#${BASH_REMATCH[2]:-$MANIFEST_STEP_BYTES})) held_kib
+  # Free space does not help a pool that would exceed cache_l2_max.
+  ((needed <= 10#${BASH_REMATCH[4]})) || return 1
+  # The job's earlier datasets are still on the disk, but the manifest of the failed one is not.
+  read -r held_kib _ < <(du -skx "$JOB_FOLDER" 2>/dev/null)
+  needed=$((needed - ${held_kib:-0} * 1024))
+  kiseki_shared scrub --make-space $(((needed > 0 ? needed : 0) + POOL_LAYOUT_BYTES)) >&2
+}
+
 pool=
+# stage_privately SECONDS PATH: stages into the job's own pool.
+stage_privately() {
+  if [ -z "$pool" ]; then
+    pool=$(as_user stage "--dataset=$2" --timeout "$1" --daemon --log-file "$JOB_LOG")
+  else
+    as_user stage "--dataset=$2" --timeout "$1" --pool "$pool" >/dev/null
+  fi
+}
+
 stage() {
-  local limit=${KISEKI_STAGE_TIMEOUT:-1800} paths path left
+  local limit=${KISEKI_STAGE_TIMEOUT:-1800} paths path left status kept
   if ! [[ $limit =~ ^[1-9][0-9]*$ ]]; then
     echo "kiseki: $CONF: KISEKI_STAGE_TIMEOUT=$limit: expected a number of seconds" >>"$ERRORS"
     return 1
@@ -164,16 +221,26 @@ stage() {
   local end=$((SECONDS + limit))
   create_folder || return 1
   IFS=, read -ra paths <<<"$datasets"
+  if [ -e "$ROOT_GRANT" ]; then
+    stage_shared "$limit" "${paths[@]/#/--dataset=}"
+    status=$?
+    ((status != 0 && status != UNREACHABLE && SECONDS < end)) || return $status
+    rm -rf "$JOB_PINS"
+    say "job $SLURM_JOB_ID stages privately: $(tail -n 1 "$ERRORS" | sed 's/^kiseki: //' | cut -b 1-1000)"
+  fi
   for path in "${paths[@]}"; do
-    left=$((end - SECONDS))
-    if [ "$left" -le 0 ]; then
-      echo "kiseki: not staged within $limit s" >>"$ERRORS"
-      return 1
-    elif [ -z "$pool" ]; then
-      pool=$(as_user stage "--dataset=$path" --timeout "$left" --daemon --log-file "$JOB_LOG") || return
-    else
-      as_user stage "--dataset=$path" --timeout "$left" --pool "$pool" >/dev/null || return
-    fi
+    while :; do
+      left=$((end - SECONDS))
+      if [ "$left" -le 0 ]; then
+        echo "kiseki: not staged within $limit s" >>"$ERRORS"
+        return 1
+      fi
+      kept=$(kept_pools)
+      stage_privately "$left" "$path" && break
+      status=$?
+      # Another attempt can succeed only if this Prolog or a concurrent one has deleted a pool.
+      make_space && [ "$(kept_pools)" != "$kept" ] || return $status
+    done
   done
 }
 
@@ -188,7 +255,8 @@ mount_for_job() {
   fi
   [ -d "$JOB_FOLDER" ] || create_folder || return 1
   mkdir_for_user "$JOB_FOLDER.mnt" "$JOB_FOLDER.run" || return 1
-  as_user mount "$JOB_FOLDER.mnt" --log-file "$JOB_LOG" ${pool:+"--cache-pool-id=$pool"} ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
+  as_user mount "$JOB_FOLDER.mnt" --log-file "$JOB_LOG" ${pool:+"--cache-pool-id=$pool"} ${links:+"--cache-shared=$links"} \
+    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
 }
 
 mount_results() {
@@ -213,7 +281,7 @@ if [ -n "$datasets" ]; then
   fi
 fi
 # The switch describes this disk, so the job gets it only together with the directory.
-cache=("KISEKI_CACHE_DIR=$JOB_FOLDER" ${KISEKI_CACHE_ENCRYPTION:+"KISEKI_CACHE_ENCRYPTION=$KISEKI_CACHE_ENCRYPTION"})
+cache=("KISEKI_CACHE_DIR=$JOB_FOLDER" ${KISEKI_CACHE_ENCRYPTION:+"KISEKI_CACHE_ENCRYPTION=$KISEKI_CACHE_ENCRYPTION"} ${links:+"KISEKI_CACHE_SHARED=$links"})
 if [ $mounts = yes ]; then
   mount_for_job || refuse $? "job $SLURM_JOB_ID cannot start without its mount"
   mountpoints=("KISEKI_MOUNTPOINT=$JOB_FOLDER.mnt")
@@ -222,7 +290,7 @@ if [ $mounts = yes ]; then
     mountpoints+=("KISEKI_RESULTS=$JOB_FOLDER.results")
   fi
   export_to_job "${cache[@]}" "${mountpoints[@]}"
-elif [ -n "$pool" ]; then
-  export_to_job "${cache[@]}" "KISEKI_CACHE_POOL_ID=$pool"
+elif [ -n "$pool$links" ]; then
+  export_to_job "${cache[@]}" ${pool:+"KISEKI_CACHE_POOL_ID=$pool"}
 fi
 exit 0

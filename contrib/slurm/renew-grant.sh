@@ -50,7 +50,9 @@ renew() {
   local grant
   grant=$(ask_issuer issue 2>"$JOB_RENEWAL.errors") && expiry_of <<<"$grant" >/dev/null || return 1
   # By rename, so that no mount reads half a file.
-  write_file "$(stat -c %u:%g "$JOB_GRANT")" 400 "$JOB_GRANT.new" <<<"$grant" && mv -f "$JOB_GRANT.new" "$JOB_GRANT"
+  write_file "$(stat -c %u:%g "$JOB_GRANT")" 400 "$JOB_GRANT.new" <<<"$grant" && mv -f "$JOB_GRANT.new" "$JOB_GRANT" || return
+  [ -e "$ROOT_GRANT" ] || return 0
+  write_file "$EUID" 400 "$ROOT_GRANT.new" <<<"$grant" && mv -f "$ROOT_GRANT.new" "$ROOT_GRANT"
 }
 
 umask 077

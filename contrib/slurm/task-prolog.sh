@@ -25,6 +25,9 @@ elif [[ ${KISEKI_CACHE_DIR:-} = */job-${SLURM_JOB_ID:-} ]] && ! grep -qs ^KISEKI
   printf 'unset %s\n' KISEKI_CACHE_DIR KISEKI_CACHE_POOL_ID KISEKI_CACHE_ENCRYPTION KISEKI_MOUNTPOINT KISEKI_RESULTS
 fi
 
+# The links to kept pools belong to one job on one node. A directory that the user has chosen stays.
+if [[ ${KISEKI_CACHE_SHARED:-} =~ /job-[0-9]+\.shared$ ]]; then echo unset KISEKI_CACHE_SHARED; fi
+
 if [ -r "$JOB_STATE.grant" ]; then
   printf 'export KISEKI_CREDENTIALS=%s\n' "$JOB_STATE.grant"
 elif [[ ${KISEKI_CREDENTIALS:-} = /run/kiseki-slurm/* ]]; then
@@ -35,6 +38,8 @@ fi
 printf 'export KISEKI_SLURM_JOB=%s\n' "$SLURM_JOB_ID"
 while IFS='=' read -r name value; do
   [ "$name" != KISEKI_CACHE_DIR ] || cache=$value
+  # The job's first node may have staged privately, and srun passes on the id of that pool.
+  [ "$name" != KISEKI_CACHE_SHARED ] || echo unset KISEKI_CACHE_POOL_ID
   # The job would write into the bare directory, which the Epilog deletes.
   if [[ $name = KISEKI_MOUNTPOINT || $name = KISEKI_RESULTS ]] && ! findmnt --nocanonicalize --mountpoint "$value" >/dev/null; then
     printf 'print kiseki: %s is not mounted for job %s: it was unmounted, or is outside its mount namespace; see docs/use/SLURM.md\n' "$value" "$SLURM_JOB_ID"

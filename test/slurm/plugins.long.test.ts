@@ -113,6 +113,26 @@ test("a job runs on two nodes, whichever of them has failed to stage", async () 
   expect(await lines()).toEqual(["COMPLETED", "compute1 3000000", "compute2 3000000 staged"]);
 });
 
+test("a job runs on two nodes, whichever of them has a kept pool and whichever has staged privately", async () => {
+  await slurm.ok("kiseki snapshot create /mnt/observer kept");
+  const staged = `\${KISEKI_CACHE_POOL_ID:+private} \${KISEKI_CACHE_SHARED:+kept}`;
+  const task = `${OWN_MOUNT} sh -c 'echo $SLURMD_NODENAME $(wc -c < /tmp/data/train/large) ${staged}'`;
+  const lines = async (): Promise<string[]> => {
+    const submit = `sbatch --nodes=2 --comment 'kiseki:/train kiseki-snapshot:kept' <<'END'\n#!/bin/bash\nsrun ${task}\nEND`;
+    const { state, output } = await slurm.result(await slurm.submit(submit));
+    return [state, ...output.split("\n").sort()];
+  };
+  const grant = await slurm.ok(`${CONNECTION} kiseki tenant grant acme --ca /run/storage/pki --namespace default --expires 1h --out -`);
+  await slurm.ok("cat > /run/kept.json", grant);
+  const sharing = ["KISEKI_STAGE_SHARED=yes", `KISEKI_SLURM_GRANT_COMMAND='f() { [ $1 = revoke ] || cat /run/kept.json; }; f'`];
+  await configure(...sharing);
+  expect(await lines()).toEqual(["COMPLETED", "compute1 3000000 kept", "compute2 3000000 private"]);
+  await configure();
+  await onSecondNode(`cat > ${CONF}`, settings(sharing));
+  expect(await lines()).toEqual(["COMPLETED", "compute1 3000000 private", "compute2 3000000 kept"]);
+  await Promise.all([slurm.ok("rm -r /var/cache/kiseki/shared"), onSecondNode("rm -r /var/cache/kiseki/shared")]);
+});
+
 test("many-nodes.sbatch runs two tasks on each of two nodes", async () => {
   const command = `sh -c 'echo $SLURMD_NODENAME > $0/task-$SLURM_PROCID'`;
   const job = await slurm.submit(`${CONNECTION} sbatch --nodes=2 --ntasks-per-node=2 ${SCRIPTS}/many-nodes.sbatch ${command}`);

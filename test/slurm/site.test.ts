@@ -1,11 +1,12 @@
 // @needs etcd, curl
 /**
  * Follows training jobs through a site as the manual recommends it: a cluster on S3, Slurm with the shipped settings, a grant for each job,
- * and two ordinary users on one machine. Nobody but root has the tenant's credentials.
+ * kept pools, and two ordinary users on one machine. Nobody but root has the tenant's credentials.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import type { CacheStats } from "#client/control/stats.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp } from "../support/harness.ts";
 import { sampleOf } from "../support/monitoring/metrics.ts";
@@ -31,6 +32,7 @@ const READERS_SHARE_MIN = 0.75;
 const STAGED = "kiseki-namespace:datasets kiseki:/train kiseki-snapshot:january";
 const OWN_STAGING = `${CONNECTION} exec kiseki run --mkdir /tmp/own --namespace datasets --snapshot january --stage /train \
   --results /tmp/own-results -- ./train /tmp/own /tmp/own-results`;
+/** The last job asks the Prolog for nothing, and stages into its own pool. */
 const JOBS = [
   { user: "alice", project: "climate", submit: `sbatch --comment '${STAGED}' training.sh` },
   { user: "bob", project: "optics", submit: `sbatch --comment '${STAGED} kiseki-mount kiseki-results' mounted.sh` },
@@ -66,7 +68,8 @@ async function configureSlurm(): Promise<void> {
   await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", `#!/bin/sh\nSSH_ORIGINAL_COMMAND="$*" exec ${forced}\n`);
   await slurm.ok(`${DOCUMENTED.filter((code) => code.startsWith("install -D")).join("")}
     sed -i 's/storage1:9100,storage2:9100/node1:9100/; s/^KISEKI_TENANT=physics/KISEKI_TENANT=acme/' ${CONF} /etc/kiseki/grants.conf
-    echo KISEKI_SLURM_GRANT_COMMAND=to-issuer >> ${CONF}`);
+    echo KISEKI_SLURM_GRANT_COMMAND=to-issuer >> ${CONF}
+    ${documented("echo KISEKI_STAGE_SHARED")}`);
   // Two cores would give a mount one worker and three readers.
   await slurm.ok("cat > /etc/kiseki/config.toml", "transfer_workers = 2\nreader_threads = 4\n");
 }
@@ -137,6 +140,12 @@ class Training {
     this.id = id;
   }
 
+  static async start(job: (typeof JOBS)[number]): Promise<Training> {
+    const training = new Training(job, await slurm.submit(job.submit, job.user));
+    await training.reach("started");
+    return training;
+  }
+
   async reach(step: string): Promise<void> {
     await slurm.until(`test -s ~${this.user}/${this.id}.${step} || test -z "$(squeue --noheader --jobs=${this.id})"`);
     await slurm.ok(`test -s ~${this.user}/${this.id}.${step} || { cat ~${this.user}/slurm-${this.id}.out; false; }`);
@@ -144,6 +153,13 @@ class Training {
 
   async tell(word: string): Promise<void> {
     await slurm.ok(`touch ~${this.user}/${this.id}.${word}`);
+  }
+
+  async cacheStats(): Promise<CacheStats> {
+    const stats = `kiseki cache stats --json $(< ${this.id}.started)`;
+    return JSON.parse(
+      await slurm.asUser(`XDG_RUNTIME_DIR=$(ls -d /var/cache/kiseki/job-${this.id}.run 2> /dev/null || true) ${stats}`, this.user),
+    );
   }
 
   /** The bytes that the reader threads of the job's snapshot mount have sent to the kernel. */
@@ -166,21 +182,29 @@ class Training {
   }
 }
 
-test("[GRANT-4, STAGE-9] the training jobs of two users stage a snapshot once each, read it with threads, and save their checkpoints", async () => {
+test("[GRANT-4, STAGE-9, KEPT-1] the training jobs of two users share a staged snapshot, read it with threads, and save their checkpoints", async () => {
   const imported = await expectCarried({ all: 0 }, DATASET_BYTES);
   s3.meter.reset();
-  const jobs: Training[] = [];
-  for (const job of JOBS) jobs.push(new Training(job, await slurm.submit(job.submit, job.user)));
-  for (const job of jobs) await job.reach("started");
+  const [first, second, own] = JOBS;
+  const jobs = await Promise.all([first, own].map(Training.start));
   const staged = await expectCarried(imported, jobs.length * DATASET_BYTES);
   // A mount turns to the owner while the chunk servers are slow to respond.
   expect(staged.byServers - imported.byServers).toBeGreaterThan(DATASET_BYTES);
   const fromStore = s3.meter.bytes("get");
-  // The nodes' cache serves the later jobs, unless they ask for a chunk at the same moment.
+  // The nodes' cache serves the later staging, unless both ask for a chunk at the same moment.
   expect(fromStore).toBeWithin(DATASET_BYTES, jobs.length * DATASET_BYTES + EXTRA_BYTES_MAX);
 
+  jobs.splice(1, 0, await Training.start(second));
   const shares = await Promise.all(jobs.map((job) => job.shareOfReaders()));
   for (const share of shares) expect(share).toBeGreaterThan(READERS_SHARE_MIN);
+  // The other user's job has fetched nothing: its Prolog has found the first job's pool, and its mount has read only that.
+  await expectCarried(staged, 0);
+  const [ofFirst, ofSecond] = await Promise.all(jobs.slice(0, 2).map((job) => job.cacheStats()));
+  expect(ofSecond).toMatchObject({
+    datasets: [{ path: "/train", state: "complete", keptPool: ofFirst?.datasets[0]?.keptPool ?? "missing" }],
+    reads: { misses: 0, bypasses: 0 },
+    transport: { tlsBytes: 0 },
+  });
   for (const job of jobs) await job.tell("read.seen");
   const results = await Promise.all(jobs.map(({ id, user }) => slurm.result(id, user)));
   // Only the checkpoints have moved since the staging: no epoch has fetched anything.
@@ -198,6 +222,9 @@ test("[GRANT-4, STAGE-9] the training jobs of two users stage a snapshot once ea
 
   const grants = await asAdministrator("kiseki tenant grants acme --ca /run/site/node1/pki --json | grep -v '\"first\"'");
   expect(grants.split("\n").map((line) => JSON.parse(line).revoked)).toEqual(jobs.map(() => true));
-  expect(await slurm.ok("find /var/cache/kiseki /run/kiseki-slurm -mindepth 1; findmnt --types fuse.kiseki || true")).toBe("");
+  const left = "find /var/cache/kiseki /run/kiseki-slurm -mindepth 1 -maxdepth 1; findmnt --types fuse.kiseki || true";
+  expect(await slurm.ok(left)).toBe("/var/cache/kiseki/shared");
+  const kept = JSON.parse(await slurm.ok("kiseki stage --status --json --cache-shared /var/cache/kiseki/shared"));
+  expect(kept).toMatchObject({ state: "complete", users: [] });
   expect(await slurm.ok(`cat /var/log/kiseki/slurm/job-${jobs[1]?.id}.log`)).toContain(`job-${jobs[1]?.id}.results`);
 });

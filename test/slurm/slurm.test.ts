@@ -8,7 +8,7 @@ import { cleanUp, run } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
 
-const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", TRAINING_JOB = "", MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
+const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", TRAINING_JOB = "", , MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
 const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", MAP_ACCOUNTS = "", MAP_GRANTS = "", ...UNTESTED] = LATER;
 const SUBMIT_STAGED = "sbatch --comment kiseki:/train,/models/base job.sh";
 const SUBMIT_MOUNTED = "sbatch --comment 'kiseki-mount kiseki:/train' mounted.sh";
