@@ -81,3 +81,8 @@ export class TransportError extends Error {
     this.kind = kind;
   }
 }
+
+/** Whether a request failed only because its client or connection was closed, as every unmount does to the work in the background. */
+export function isFromClose(error: unknown): boolean {
+  return error instanceof TransportError ? error.kind === "closed" : error instanceof Error && isFromClose(error.cause);
+}
