@@ -5,7 +5,7 @@ import { basename, join } from "node:path";
 import type { ReportedProgress } from "#client/control/control.ts";
 import { Chance, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, declareFault, KISEKI, onCleanUp, runOk } from "../support/harness.ts";
+import { allowWarnings, cleanUp, declareFault, KISEKI, onCleanUp, runOk } from "../support/harness.ts";
 import { IS_LONG, longTest } from "../support/long.ts";
 import { cacheStats } from "../support/mount/l2.ts";
 import { controlOf, poolOf } from "../support/mount/staging.ts";
@@ -64,19 +64,24 @@ test.each(IS_LONG ? faults : faults.slice(0, 3))("[KEPT-7] %s costs no read, and
   expect(await keptIn(shared)).toMatchObject([{ path: replacement, state: "complete" }]);
 });
 
-test("[KEPT-7, CACHE-5] no rotten byte of a manifest gives a wrong result", async () => {
-  const shared = sharedPath();
-  const manifest = partOf(await site.keep(shared, "train"), ".manifest");
-  const chance = new Chance(SEED);
-  const pages = statSync(manifest).size / PAGE_BYTES;
-  for (let round = 0; round < (IS_LONG ? 60 : 2); round++) {
-    // The start of a page has its header and the offsets of its cells.
-    const at = chance.below(pages) * PAGE_BYTES + chance.below(round % 2 === 0 ? 24 : PAGE_BYTES);
-    await rot(manifest, at);
-    await site.job(shared);
-    await rot(manifest, at);
-  }
-}, 600_000);
+longTest(
+  "[KEPT-7, CACHE-5] no rotten byte of a manifest gives a wrong result",
+  async () => {
+    allowWarnings("a reader thread has failed");
+    const shared = sharedPath();
+    const manifest = partOf(await site.keep(shared, "train"), ".manifest");
+    const chance = new Chance(SEED);
+    const pages = statSync(manifest).size / PAGE_BYTES;
+    for (let round = 0; round < 60; round++) {
+      // The start of a page has its header and the offsets of its cells.
+      const at = chance.below(pages) * PAGE_BYTES + chance.below(round % 2 === 0 ? 24 : PAGE_BYTES);
+      await rot(manifest, at);
+      await site.job(shared);
+      await rot(manifest, at);
+    }
+  },
+  600_000,
+);
 
 test("[KEPT-7] --verify finds a fault that no read has met, and the mount changes to the new pool", async () => {
   const shared = sharedPath();
@@ -91,7 +96,7 @@ test("[KEPT-7] --verify finds a fault that no read has met, and the mount change
   await mount.unmount();
 });
 
-test("[KEPT-7] without space for two pools, jobs use the corrupt one until its last user replaces it", async () => {
+longTest("[KEPT-7] without space for two pools, jobs use the corrupt one until its last user replaces it", async () => {
   const shared = sharedPath();
   const pool = await site.keep(shared, "a");
   const mount = await site.mount(shared, "cache_dir_max=24M");

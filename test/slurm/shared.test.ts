@@ -186,7 +186,7 @@ test("[JOB-8, KEPT-5] a pool is safe until its job's end, and then gives way to 
   await slurm.ok(`kill ${left}`);
 });
 
-test("[KEPT-5] a pool gives way to the manifest of a job without a grant", async () => {
+longTest("[KEPT-5] a pool gives way to the manifest of a job without a grant", async () => {
   await keep("/large");
   await slurm.ok(`head -c ${DISK_BYTES * 0.85 - LARGE_BYTES} /dev/zero > ${ROOT}/filler`);
   await configure("KISEKI_SLURM_GRANT_COMMAND=");
@@ -195,7 +195,7 @@ test("[KEPT-5] a pool gives way to the manifest of a job without a grant", async
   await slurm.ok(`rm ${ROOT}/filler`);
 });
 
-test("[KEPT-5] a requeued job whose Epilog never ran pins nothing, even with a mount that it has left", async () => {
+longTest("[KEPT-5] a requeued job whose Epilog never ran pins nothing, even with a mount that it has left", async () => {
   const lost = await Job.start("kiseki:/large kiseki-snapshot:v1 kiseki-mount");
   const before = await keptPools();
   await slurm.ok(`scontrol requeuehold ${lost.id}`);
@@ -235,7 +235,7 @@ test("[JOB-8] a Prolog that cannot keep a dataset stages it privately, and the j
   await expectPrivate("--keep");
 });
 
-test("with required staging, an outage fails the Prolog, and a mistyped dataset only the job", async () => {
+longTest("with required staging, an outage fails the Prolog, and a mistyped dataset only the job", async () => {
   const job = await Job.submit();
   await configure("KISEKI_STAGE_REQUIRED=yes");
   const mistyped = await job.call("prolog.sh", "kiseki:/small,/trian kiseki-snapshot:v1");
