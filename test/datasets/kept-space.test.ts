@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, rmSync, statfsSync, utimesSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, declareFault, KISEKI, onCleanUp, run, runOk, type TestMount } from "../support/harness.ts";
+import { cleanUp, declareFault, KISEKI, onCleanUp, run, runOk, TestMount } from "../support/harness.ts";
 import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { cacheStats } from "../support/mount/l2.ts";
 import { smallDisk } from "../support/node/disk.ts";
@@ -41,6 +41,7 @@ test("[KEPT-5] the pool that was used longest ago gives way, even to a mount tha
   const [a, b] = [await site.keep(shared, "a"), await site.keep(shared, "b")];
   await site.keep(shared, "a");
   const mount = await site.mount(shared, "cache_dir_max=40M");
+  await runOk("ls", ["-l", mount.path]);
   await runOk(KISEKI, ["stage", join(mount.path, "c")]);
   expect([a, b].map(existsSync)).toEqual([true, false]);
   await site.epoch(mount, "b");
@@ -128,6 +129,22 @@ test("[KEPT-10] the status shows size and last use, and a scrub deletes the pool
   expect([b, c].map(existsSync)).toEqual([true, true]);
   await scrub("--cache-shared-ttl", "0");
   expect(await keptIn(shared)).toEqual([]);
+});
+
+test("[CACHE-9] a mount that learns of its namespace's deletion deletes the pools of that namespace alone", async () => {
+  declareFault();
+  const shared = sharedPath();
+  const other = await site.keep(shared, "a");
+  await site.admin("namespace", "create", "doomed");
+  await site.admin("sync", join(site.original, "train/labels"), "kiseki://doomed/labels");
+  await site.admin("snapshot", "create", "kiseki://doomed", "v1");
+  const mount = await TestMount.mount(site.node, { namespace: "doomed", args: ["-o", `snapshot=v1,cache_shared=${shared}`] });
+  await runOk(KISEKI, ["stage", join(mount.path, "labels")]);
+  expect(await keptIn(shared)).toHaveLength(2);
+  await site.admin("namespace", "delete", "doomed", "--keep", "0", "--force");
+  await until(async () => (await keptIn(shared)).length === 1, "the pool's deletion");
+  expect(existsSync(other)).toBe(true);
+  await mount.kill();
 });
 
 test("[KEPT-3, KEPT-10] a revocation ends one job's reads, a long outage suspends them, and a shred deletes the pools", async () => {

@@ -2,7 +2,7 @@
 
 import { SQLiteError } from "bun:sqlite";
 import { existsSync } from "node:fs";
-import { stat, writeFile, rm } from "node:fs/promises";
+import { rm, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";

@@ -9,7 +9,7 @@ export interface KeptHome {
   readonly filesPath: string;
   /** Whether this process keeps the pool from being evicted. Until then it serves only the manifest. */
   readonly isHeld: boolean;
-  /** Call it whenever the manifest serves an inode. */
+  /** Call it when the manifest serves an inode of the dataset. */
   hold(): void;
   /** Tells the pool's owner that a read has failed. */
   report(): void;
