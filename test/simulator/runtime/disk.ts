@@ -192,6 +192,7 @@ function fileHandle(fd: number): object {
     read: (buffer: Uint8Array, ...range: [number, number, number]) =>
       promised(() => ({ buffer, bytesRead: real.readSync(fd, buffer, ...range) })),
     write: (bytes: Uint8Array, ...range: [number, number, number]) => promised(() => ({ bytesWritten: writeSync(fd, bytes, ...range) })),
+    truncate: (bytes: number) => promised(() => real.ftruncateSync(fd, bytes)),
     writeFile: (data: Uint8Array) => promised(() => real.writeFileSync(fd, data)),
   };
 }
