@@ -38,14 +38,22 @@ test("the libfuse for aarch64 requires no symbol version after GLIBC_2.28", asyn
   expect(await requiredGlibcMinor(library)).toBe(OLDEST_GLIBC_MINOR);
 });
 
-test("every function that ffi/libc binds at run time is in libc.so.6 of glibc 2.28", async () => {
-  const symbols = await runOk("readelf", ["--dyn-syms", "--wide", join(await debian11(), "lib/x86_64-linux-gnu/libc.so.6")]);
+test.each([
+  ["libc", "libc.so.6", "memfd_create"],
+  ["librt", "librt.so.1 libc.so.6", "aio_read"],
+])("every function that ffi/%s binds at run time is in %s of glibc 2.28", async (directory, libraries, example) => {
+  const root = await debian11();
+  const symbols = await runOk("readelf", [
+    "--dyn-syms",
+    "--wide",
+    ...libraries.split(" ").map((name) => join(root, "lib/x86_64-linux-gnu", name)),
+  ]);
   const old = [...symbols.matchAll(/ (\w+)@@?GLIBC_2\.(\d+)/g)].filter(([, , minor]) => Number(minor) <= OLDEST_GLIBC_MINOR);
   const available = new Set(old.map(([, name]) => name));
-  const bound = [...new Bun.Glob("ffi/libc/*.ts").scanSync(REPO)].flatMap(
+  const bound = [...new Bun.Glob(`ffi/${directory}/*.ts`).scanSync(REPO)].flatMap(
     (file) => readFileSync(join(REPO, file), "utf8").match(/\w+(?=: \{\s+args:)/g) ?? [],
   );
-  expect(bound).toContain("memfd_create");
+  expect(bound).toContain(example);
   expect(bound.filter((name) => !available.has(name))).toEqual([]);
 });
 

@@ -11,7 +11,7 @@ import { KeyLabel } from "#client/crypto/epoch-keys.ts";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
-import { isReadOverdue } from "#ffi/libc/timed-read.ts";
+import { isReadOverdue } from "#ffi/librt/timed-read.ts";
 import { abortable } from "../canonical/abortable.ts";
 import { datasetId } from "../manifest/dataset-id.ts";
 import type { DatasetName, Manifest } from "../manifest/manifest.ts";

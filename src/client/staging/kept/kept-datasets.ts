@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { withTimeout } from "#common/async/timeout.ts";
 import { DiskStallError } from "#common/process/system/stall-watch.ts";
-import { isReadOverdue } from "#ffi/libc/timed-read.ts";
+import { isReadOverdue } from "#ffi/librt/timed-read.ts";
 import type { DatasetName, Manifest, ManifestError } from "../manifest/manifest.ts";
 import type { RunOptions, StagedDataset, StageProgress } from "../reports.ts";
 import type { ServedDatasets } from "../serve/served-datasets.ts";

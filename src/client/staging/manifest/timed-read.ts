@@ -3,7 +3,7 @@ import type { Pointer } from "bun:ffi";
 import type { Database } from "bun:sqlite";
 import { closeSync, constants, openSync } from "node:fs";
 import { DISK_DEADLINE_MS } from "#common/process/system/stall-watch.ts";
-import { readWithin } from "#ffi/libc/timed-read.ts";
+import { readWithin } from "#ffi/librt/timed-read.ts";
 import { hookReads } from "#ffi/sqlite/read-hook.ts";
 
 /** Returns the bytes read, or -errno. */

@@ -3,10 +3,10 @@
  * glibc (aio(7)), and the caller waits only until the deadline. Main thread only.
  */
 import { dlopen, FFIType, type Pointer, ptr } from "bun:ffi";
-import { EINPROGRESS, ETIMEDOUT } from "./constants.ts";
-import { aiocb } from "./layout.ts";
-import { errno } from "./libc.ts";
-import { readCachedTo } from "./preadv2.ts";
+import { EINPROGRESS, ETIMEDOUT } from "../libc/constants.ts";
+import { aiocb } from "../libc/layout.ts";
+import { errno } from "../libc/libc.ts";
+import { readCachedTo } from "../libc/preadv2.ts";
 
 /** bits/sigevent-consts.h */
 const SIGEV_NONE = 1;
