@@ -1,9 +1,9 @@
 import { constants, fchownSync, openSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 
-const { O_APPEND, O_CREAT, O_EXCL, O_NOFOLLOW, O_WRONLY } = constants;
-/** The flags of open(2) for "a" and "wx". */
-const FLAGS = { a: O_WRONLY | O_CREAT | O_APPEND, wx: O_WRONLY | O_CREAT | O_EXCL } as const;
+const { O_APPEND, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDWR, O_WRONLY } = constants;
+/** The flags of open(2) for "a", "wx" and "r+". Each creates the file. */
+const FLAGS = { a: O_WRONLY | O_CREAT | O_APPEND, wx: O_WRONLY | O_CREAT | O_EXCL, "r+": O_RDWR | O_CREAT } as const;
 
 /**
  * Opens a file with mode 0600. If root opens it, it goes to the directory's owner, since the storage node may run as that user.

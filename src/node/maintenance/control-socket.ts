@@ -2,7 +2,7 @@
  * The control socket for local commands: HTTP on DIR/control.sock. The data directory's permissions restrict who can connect.
  *
  *     GET  /address         -> {address, network, directoryInode}: where the node listens, in which network namespace, and for which directory
- *     POST /backup          -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
+ *     POST /backup[?sums]   -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see operator-gc.ts
  *     GET  /references      -> JSON lines: the chunks that the namespaces reference; see reference-scan.ts
@@ -202,7 +202,7 @@ class BackupSlot {
     try {
       // During a shutdown, the recall of a silent mount never ends.
       await Promise.race([this.#node.recallBuffered(), aborted.promise]);
-      if (!isOver) this.#shards = await takeSnapshot(this.#node);
+      if (!isOver) this.#shards = await takeSnapshot(this.#node, new URL(request.url).searchParams.has("sums"));
     } catch (error) {
       end();
       throw error;

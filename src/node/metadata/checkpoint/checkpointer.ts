@@ -6,20 +6,27 @@ import { workerUrl } from "#common/worker-url.ts";
 import { type CheckpointJob, CheckpointState } from "./checkpoint-job.ts";
 
 let worker: Bun.Worker | null = null;
-/** One callback for each unfinished job, in order. */
-const onResponses: (() => void)[] = [];
+/** The unfinished jobs, in order. */
+const jobs: { readonly checkpoint: BackgroundCheckpoint; readonly onResponse: () => void }[] = [];
+
+/** The exit terminates the Worker. In a checkpoint, its writes would then succeed without effect (see hookPages), and the WAL would go. */
+function endJobs(): void {
+  for (const { checkpoint } of jobs.toReversed()) checkpoint.end();
+}
 
 function startWorker(): Bun.Worker {
   const started = new Worker(workerUrl("node/metadata/checkpoint/checkpoint-worker.ts")) as Bun.Worker;
   started.addEventListener("message", () => {
-    onResponses.shift()?.();
-    if (onResponses.length === 0) started.unref();
+    jobs.shift()?.onResponse();
+    if (jobs.length === 0) started.unref();
   });
   // The Worker failed to start. Its jobs count as skipped, and the next job retries.
   started.addEventListener("error", () => {
     worker = null;
-    for (const onResponse of onResponses.splice(0)) onResponse();
+    process.off("exit", endJobs);
+    for (const { onResponse } of jobs.splice(0)) onResponse();
   });
+  process.prependListener("exit", endJobs);
   return started;
 }
 
@@ -33,7 +40,7 @@ export class BackgroundCheckpoint {
     worker ??= startWorker();
     worker.ref();
     worker.postMessage({ path, state: this.#state } satisfies CheckpointJob);
-    this.finished = new Promise((resolve) => onResponses.push(resolve));
+    this.finished = new Promise((onResponse) => jobs.push({ checkpoint: this, onResponse }));
   }
 
   /** Cancels a queued checkpoint, or blocks until a running one ends. @returns its final CheckpointState */

@@ -15,8 +15,9 @@ import { SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { seek } from "#ffi/libc/flock.ts";
 import { allocateAhead } from "#ffi/libc/libc.ts";
+import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import { allocatedBytes, diskSpace, METADATA_DISK_FULL } from "#node/datadir/disk/disk-space.ts";
-import { canShrink, PAGE_BYTES, pragmaOf } from "../tables/database.ts";
+import { canShrink, pragmaOf } from "../tables/database.ts";
 import { WalPages } from "./wal-pages.ts";
 
 /** A rewrite is worth a restart of the node if it frees at least this much, and this part of the file. */

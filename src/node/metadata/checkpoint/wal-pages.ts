@@ -1,7 +1,7 @@
 /** Tells which pages of a database its commits have put into the WAL (sqlite.org/fileformat2.html, section 4). */
 import type { Database } from "bun:sqlite";
 import { closeSync, openSync, readSync } from "node:fs";
-import { PAGE_BYTES } from "../tables/database.ts";
+import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 
 /** Header sizes of the file and of a frame. A frame's header begins with the number of its page. */
 export const WAL_HEADER_BYTES = 32;

@@ -9,9 +9,9 @@
 import type { Database } from "bun:sqlite";
 import { pause } from "#common/async/pause.ts";
 import { MIB } from "#common/protocol/limits.ts";
+import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import type { DatabaseFile } from "../checkpoint/database-file.ts";
 import type { ShardWal } from "../checkpoint/wal.ts";
-import { PAGE_BYTES } from "../tables/database.ts";
 import { toNodeError } from "../tables/errors.ts";
 
 /** Less unused space than this is not worth a checkpoint. */

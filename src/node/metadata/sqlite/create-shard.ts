@@ -1,11 +1,13 @@
 /**
- * Creates an empty shard asynchronously: its directory, database, WAL and journal files. If SQLite and the journal created these at open,
+ * Creates an empty shard asynchronously: its directory, database, sums, WAL and journal files. If SQLite and the journal created these at open,
  * their syncs would block the event loop several times.
  */
+
 import { existsSync, statSync } from "node:fs";
 import { mkdir, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
 import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
+import { sumsOf, sumsPath } from "#common/sqlite/page-sums.ts";
 import { journalPaths } from "../journal/journal.ts";
 import { emptyShardFile } from "../tables/database.ts";
 import { MARK_NAME, markNumber } from "../tables/journal-mark.ts";
@@ -34,5 +36,7 @@ export function wasCreated(file: string): boolean {
 export async function makeShard(file: string, mark: Uint8Array): Promise<void> {
   await makeDirectory(dirname(file));
   for (const path of logsOf(file)) await writeFile(path, "", { mode: 0o600 });
-  await replaceFile(file, emptyShardFile({ [MARK_NAME]: markNumber(mark) }));
+  const content = emptyShardFile({ [MARK_NAME]: markNumber(mark) });
+  await writeFile(sumsPath(file), sumsOf(content), { mode: 0o600 });
+  await replaceFile(file, content);
 }

@@ -1,18 +1,23 @@
 /** Checks a whole shard for corruption: `kiseki serve --verify`. */
+
 import type { Database } from "bun:sqlite";
 import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
+import { describeBadPages } from "#common/sqlite/database-files.ts";
 import type { PartSums, SumsPosition } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { ChunkIdSet } from "../tables/chunk-id-set.ts";
 import { chunkIdOf, decodeChunkList } from "../tables/chunk-list.ts";
 import { type KeyedRecordRow, recordCrc } from "../tables/database.ts";
 import { FIRST_SUMS, sumsStep } from "./scrub-sums.ts";
+import type { ShardWriter } from "./writer.ts";
 
 /** Rows between two turns of the event loop. */
 const STEP = 1_000;
 
 /** Yields one line for each problem. `onChunk` gets each referenced chunk once. */
-export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
+export async function* verifyShard(writer: ShardWriter, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
+  const { db } = writer;
+  yield* verifyPages(writer);
   using integrity = db.prepare<{ integrity_check: string }, []>("PRAGMA integrity_check");
   for (const row of integrity.all()) {
     if (row.integrity_check !== "ok") yield `database: ${row.integrity_check}`;
@@ -26,6 +31,16 @@ export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => vo
     }
     at = next;
   }
+}
+
+async function* verifyPages(writer: ShardWriter): AsyncGenerator<string> {
+  const badPages: number[] = [];
+  for (let after: number | null = 0; after !== null; await new Promise((resolve) => setImmediate(resolve))) {
+    const { bad, next } = writer.checkPages(after);
+    for (const page of bad) badPages.push(page);
+    after = next;
+  }
+  if (badPages.length > 0) yield `database: ${describeBadPages(badPages)}`;
 }
 
 function listed({ charged, counted, kept }: PartSums): string {
