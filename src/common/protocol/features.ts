@@ -30,6 +30,7 @@ export const FEATURES: FeatureTable = {
   "policy-unset": { ops: [], since: "0.2.0", description: "distinguishing defaults from limits in the cache policy" },
   "cache-encryption": { ops: [], since: "0.6.0", description: "requiring encryption in the cache policy" },
   "kept-pools": { ops: [], since: "0.9.0", description: "forbidding kept pools in the cache policy" },
+  "page-sums": { ops: [], since: "0.9.0", description: "sending the checksums of a database with its copy" },
   "many-locks": { ops: [], since: "0.3.0", description: "more than 16,384 locks of a mount" },
   "lock-drain": { ops: [], since: "0.7.0", description: "waiting for the locks of closed files" },
   "namespace-keys": { ops: [], since: "0.3.0", description: "a data key for each namespace" },

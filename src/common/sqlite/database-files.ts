@@ -50,6 +50,11 @@ export async function badPagesOf(database: string): Promise<number[]> {
   return bad;
 }
 
+/** Gives each page of a new database a sum, unless it has one. Otherwise a page would be unprotected until its first read. */
+export async function addSums(database: string): Promise<void> {
+  await badPagesOf(database);
+}
+
 /** Names bad pages in a message. */
 export function describeBadPages(pages: readonly number[]): string {
   return pages.length === 1 ? `page ${pages[0]} fails its checksum` : `page ${pages[0]} and ${pages.length - 1} more fail their checksums`;

@@ -1,6 +1,7 @@
 /**
  * The disk of a node or of a mount's cache: real files, with every asynchronous call run as an event of the scheduler.
  * It can be slow or full, hang, or lose power. SQLite's own I/O bypasses it, so its files are never full, never hang, and keep all writes in a power loss.
+ * The same holds for the sums of their pages.
  */
 import { Database, type Statement } from "bun:sqlite";
 import type * as Fs from "node:fs";
@@ -80,7 +81,7 @@ export class Disk {
   /** Closing a database checkpoints it, which a killed process does not: the files get their earlier content back. */
   #abandonDatabases(): void {
     const paths = [...this.databases.keys()].map(pathOf);
-    const files = paths.flatMap((path) => [path, `${path}-wal`, `${path}-journal`]).filter((path) => real.existsSync(path));
+    const files = paths.flatMap((path) => [path, `${path}-wal`, `${path}-journal`, `${path}-sums`]).filter((path) => real.existsSync(path));
     const contents = files.map((path) => real.readFileSync(path));
     for (const [database, statements] of [...this.databases]) {
       for (const statement of statements) statement.finalize();
@@ -129,7 +130,8 @@ function sync(fd: number, callback: (error: unknown) => void): void {
 function openSync(path: string, flags: string | number = "r", mode?: number): number {
   // The node asks for O_DIRECT or not by the address of a buffer, which no seed decides.
   const fd = real.openSync(path, typeof flags === "number" ? flags & ~real.constants.O_DIRECT : flags, mode);
-  if (scheduler.isRunning) descriptors.set(fd, { path, forget: scheduler.current.atExit(() => closeSync(fd)) });
+  if (scheduler.isRunning && !String(path).endsWith("-sums"))
+    descriptors.set(fd, { path, forget: scheduler.current.atExit(() => closeSync(fd)) });
   return fd;
 }
 
@@ -238,10 +240,10 @@ export function installDisk(): void {
   const promises = require("node:fs/promises");
   for (const name of PROMISE_CALLS) promises[name] = (...values: unknown[]) => promised(() => fs[`${name}Sync`](...values));
   promises.open = (...values: Parameters<typeof openSync>) => promised(() => fileHandle(openSync(...values)));
-  // An address that is never aligned: chunks take the same path in every run.
+  // An address that is never aligned: chunks take the same path in every run. SQLite's table of methods needs its true one.
   const ffi = require("bun:ffi");
   const { ptr } = ffi;
-  ffi.ptr = (...values: unknown[]) => (isNode() ? 1 : ptr(...values));
+  ffi.ptr = (...values: unknown[]) => (isNode() && !(values[0] instanceof BigUint64Array) ? 1 : ptr(...values));
   const { file } = Bun;
   Object.assign(Bun, { file: (path: string) => (isNode() ? bunFile(path) : file(path)) });
   trackDatabases();

@@ -1,5 +1,5 @@
 /** Requests between cluster nodes: a replica copies a tenant, and a node that transfers its chunks consults its replicas and its owner. */
-import { bytes, count, flag, integer, list, nullable, operation, struct, type TypeOf, text } from "../codec/fields.ts";
+import { bytes, count, flag, integer, list, nullable, operation, optional, struct, type TypeOf, text } from "../codec/fields.ts";
 import { COPY_PART_MAX_BYTES, RECEIPT_BYTES } from "../limits.ts";
 import { address, chunkId, namespace, namespaceName, sessionId } from "./common.ts";
 import { GRANTED_NAMESPACES_MAX } from "./grants.ts";
@@ -59,12 +59,12 @@ export const PEER_OPS = {
   replicaOffer: operation(82, { tenant: namespaceName, keys: wrappedKeys }, {}),
   /**
    * Returns part of a namespace's database as the body. Offset 0 creates a new copy, from which the same connection reads the later parts.
-   * `seq` is its newest delta.
+   * `seq` is its newest delta. With the flag "page-sums", the checksums of its pages follow as `sumsBytes` further bytes.
    */
   replicaCopy: operation(
     81,
     { tenant: namespace, ns: namespace, offset: count, length: integer(1, COPY_PART_MAX_BYTES) },
-    { seq: count, totalBytes: count },
+    { seq: count, totalBytes: count, sumsBytes: optional(count) },
   ),
   chunkLookup: operation(170, lookup, lookupResult),
   /** Asks the owner for an allowance: see node/space/allowances.ts. `bytes` may be admitted beyond those kept. `id` is 0 if both are 0. */

@@ -5,6 +5,8 @@ import { basename, join, relative } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
+import { addSums } from "#common/sqlite/database-files.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { directoryPlace } from "#node/chunks/nesting/place.ts";
 import { requireOutsideBackups } from "#node/chunks/nesting/rules.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -95,9 +97,13 @@ async function restorePoint(
   // An interrupted run may have had another store.
   rmSync(directory.chunksPlace, { force: true });
   await using chunkStore = job.chunkStore && (await openRestoredStore(job.chunkStore, directory, point));
+  const databases = point.files.filter(({ path }) => path.endsWith(".db")).map(({ path }) => join(directory.path, path));
+  // An interrupted run may have changed a database that is now written again.
+  for (const database of databases) removeSums(database);
   const report = await put(job, name, point, directory, chunkStore);
   // Before the directory can be served.
   if (selection !== undefined) keepOnlyTenant(directory, selection.tenant);
+  for (const database of databases) await addSums(database);
   const revocations = await mergeRevocations(directory, given, laterBackups(job.store, points, name, job.onCorruption));
   await chunkStore?.finish();
   rmSync(directory.restoring);
