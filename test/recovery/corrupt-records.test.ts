@@ -2,13 +2,15 @@
  * A corrupt byte in a record on the node's disk affects only that record's entry. Everything else is intact, and the corrupt entry can be
  * deleted.
  */
-import { Database } from "bun:sqlite";
+
+import type { Database } from "bun:sqlite";
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { dentryPrefix, inodeKey, inodeOfKey, prefixEnd, regionPrefix, xattrPrefix } from "#common/protocol/model/record-keys.ts";
 import { recordCrc } from "#node/metadata/tables/database.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { runOk } from "../support/harness.ts";
+import { openBehindSums, shardFile } from "../support/node/corrupt-shard.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 
 const TEST_TIMEOUT_MS = 60_000;
@@ -187,7 +189,7 @@ const INODES = [
 async function stoppedShard(): Promise<Database> {
   await runOk("sync", [lab.mount.path]);
   await lab.node.stop();
-  return new Database(join(lab.node.dataDir, "tenants/t/namespaces/default/shard.db"), { readwrite: true });
+  return openBehindSums(shardFile(lab.node));
 }
 
 /** Creates the tree in a new directory, stops the node to corrupt it, and runs a snippet there on a new mount. */

@@ -1,5 +1,6 @@
 /** kiseki fsck on a real mount: healthy data, corruption on disk, and repairs. */
-import { Database } from "bun:sqlite";
+
+import type { Database } from "bun:sqlite";
 import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -7,6 +8,7 @@ import { dentryPrefix, prefixEnd, regionPrefix } from "#common/protocol/model/re
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { openBehindSums } from "../support/node/corrupt-shard.ts";
 
 afterAll(cleanUp);
 
@@ -25,7 +27,7 @@ while [ ! -e "$0" ]; do echo x > busy/a; mv busy/a busy/b; ln busy/b busy/c; mkd
 
 /** Alters the node's stored data while the node is stopped. */
 function alterShard(node: TestNode, change: (db: Database) => void): void {
-  const db = new Database(join(node.dataDir, "tenants/t/namespaces/default/shard.db"));
+  const db = openBehindSums(join(node.dataDir, "tenants/t/namespaces/default/shard.db"));
   change(db);
   db.close();
 }

@@ -17,6 +17,7 @@ import {
   TestNode,
   tempDirectory,
 } from "../support/harness.ts";
+import { openBehindSums } from "../support/node/corrupt-shard.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 import { failureText } from "../support/usage.ts";
@@ -178,7 +179,7 @@ test("[CRED-14] a killed rewrite resumes, and afterwards no intermediate data ke
   await node.stop();
   expect(Object.keys(storedEpochs(node))).toEqual(["3"]);
   {
-    using db = new Database(join(node.dataDir, "node.db"));
+    using db = openBehindSums(join(node.dataDir, "node.db"));
     expect(db.run("DELETE FROM keys WHERE tenant = 't' AND epoch = 2").changes).toBe(1);
   }
   await node.restart();
@@ -265,7 +266,7 @@ test("[CRED-14] corrupt files are reported and skipped, and do not stop the rewr
   key[0] = 1;
   key.writeBigUInt64BE(BigInt(ino), 1);
   {
-    using db = new Database(join(node.dataDir, "tenants", "t", "namespaces", "default", "shard.db"));
+    using db = openBehindSums(join(node.dataDir, "tenants", "t", "namespaces", "default", "shard.db"));
     const row = db.query<{ value: Uint8Array }, [Uint8Array]>("SELECT value FROM records WHERE key = ?").get(key);
     const value = row?.value ?? new Uint8Array();
     value[value.length - 1] = (value.at(-1) ?? 0) ^ 1;

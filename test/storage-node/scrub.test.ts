@@ -1,5 +1,4 @@
 /** The node's weekly scrub finds corrupt metadata records that no client reads. test/recovery/fsck.test.ts covers corrupt chunks. */
-import { Database } from "bun:sqlite";
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +9,7 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { wholeLines } from "../support/live-files.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
-import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
+import { corruptInlineFile, INLINE_BYTES, openBehindSums, shardFile } from "../support/node/corrupt-shard.ts";
 
 afterAll(cleanUp);
 
@@ -21,7 +20,7 @@ const ROUND_ENDED = "scrubbed: all chunks and records were read";
 
 /** Flips a bit in the first, the middle and the last record of a namespace. Returns them as the log names them. */
 function corruptRecords(node: TestNode, namespace: string): string[] {
-  using db = new Database(shardFile(node, namespace));
+  using db = openBehindSums(shardFile(node, namespace));
   const rows = db.query<{ key: Uint8Array; value: Uint8Array }, []>("SELECT key, value FROM records ORDER BY key").all();
   expect(rows.length).toBeGreaterThan(2 * FILES);
   const victims = rows.filter((_, i) => i === 0 || i === rows.length >> 1 || i === rows.length - 1);

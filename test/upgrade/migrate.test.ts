@@ -1,11 +1,12 @@
 /** kiseki migrate: the state of an unmigrated tenant, corrupt data, and kills of either side. test/upgrade/stored-formats.test.ts has the plain case. */
-import { Database } from "bun:sqlite";
+
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, watch, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { openBehindSums } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
@@ -120,7 +121,7 @@ test("corruption stops the migration; with --accept-corrupt only the corrupt par
   bytes.writeUInt8(bytes.readUInt8(66_000) ^ 1, 66_000);
   writeFileSync(twoBlocks, bytes);
   {
-    using db = new Database(join(node.dataDir, "tenants/acme/namespaces/scratch/shard.db"));
+    using db = openBehindSums(join(node.dataDir, "tenants/acme/namespaces/scratch/shard.db"));
     db.run("UPDATE records SET value = zeroblob(length(value)) WHERE key = (SELECT max(key) FROM records)");
   }
   await node.restart();

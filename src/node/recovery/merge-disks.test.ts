@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ensureCluster } from "#common/pki/cluster.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
@@ -28,6 +29,7 @@ test("[BACKUP-9] of two disks with the same changes, a recovery takes the intact
   await engine.close();
   cpSync(intact.path, corrupt.path, { recursive: true });
   {
+    removeSums(shardOf(corrupt));
     using db = new Database(shardOf(corrupt));
     db.run("UPDATE records SET crc = crc + 1");
   }

@@ -1,4 +1,5 @@
 /** A tenant's usage, compared with the objects in its store. */
+
 import { Database } from "bun:sqlite";
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
@@ -6,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { NodeError } from "#common/protocol/errors.ts";
 import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { ObjectChunkStore } from "#node/chunks/objects/object-chunk-store.ts";
 import { MemoryObjects } from "#node/chunks/testing/memory-objects.ts";
 import { GarbageCollector } from "#node/maintenance/gc.ts";
@@ -68,6 +70,7 @@ async function crash(): Promise<void> {
 async function changeShards(sql: string): Promise<void> {
   await close();
   for (const ns of NAMESPACES) {
+    removeSums(engine.fileOf("t", ns));
     using db = new Database(engine.fileOf("t", ns));
     db.run(sql);
   }
