@@ -1,7 +1,6 @@
 /** Replaces the functions through which one connection of bun:sqlite uses its database file (sqlite.org/c3ref/io_methods.html). */
 import { type JSCallback, type Pointer, read as peek, ptr, toArrayBuffer } from "bun:ffi";
 import { constants, type Database } from "bun:sqlite";
-import { asPointer } from "../libc/libc.ts";
 
 /** Version 3 of struct sqlite3_io_methods is a padded int and 18 functions. */
 const METHODS_BYTES = 19 * 8;
@@ -28,7 +27,7 @@ export class ReplacedMethods {
   install(db: Database): Pointer {
     const address = new BigUint64Array(1);
     db.fileControl(constants.SQLITE_FCNTL_FILE_POINTER, address);
-    const file = asPointer(address[0] as bigint);
+    const file = Number(address[0]) as Pointer;
     // The first member of an sqlite3_file points to its methods.
     const { table } = this.#copies.getOrInsertComputed(peek.ptr(file, 0), (original) => this.#copyOf(original));
     new BigUint64Array(toArrayBuffer(file, 0, 8))[0] = BigInt(ptr(table));
@@ -36,8 +35,8 @@ export class ReplacedMethods {
   }
 
   #copyOf(original: number): { table: BigUint64Array; callbacks: object } {
-    const table = new BigUint64Array(toArrayBuffer(asPointer(original), 0, METHODS_BYTES).slice(0));
-    const callbacks = this.#make((name) => asPointer(table[SLOTS[name]] as bigint));
+    const table = new BigUint64Array(toArrayBuffer(original as Pointer, 0, METHODS_BYTES).slice(0));
+    const callbacks = this.#make((name) => Number(table[SLOTS[name]]) as Pointer);
     for (const [name, callback] of Object.entries(callbacks)) table[SLOTS[name as MethodName]] = BigInt(callback.ptr ?? 0);
     return { table, callbacks };
   }

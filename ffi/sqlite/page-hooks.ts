@@ -41,7 +41,13 @@ function wrap(original: Pointer, args: FFITypeOrString[], outer: Outer): JSCallb
   return new JSCallback(call, { args, returns: "int" });
 }
 
-const pageAt = (buffer: number): Uint8Array => new Uint8Array(toArrayBuffer(buffer as Pointer, 0, PAGE_BYTES));
+/** A checkpoint passes all pages in one buffer. */
+let last = { buffer: 0, view: wholePage };
+
+function pageAt(buffer: number): Uint8Array {
+  if (buffer !== last.buffer) last = { buffer, view: new Uint8Array(toArrayBuffer(buffer as Pointer, 0, PAGE_BYTES)) };
+  return last.view;
+}
 
 const read: Outer = (hooks, inner, file, buffer, length, position) => {
   const status = inner(file, buffer, length, position);

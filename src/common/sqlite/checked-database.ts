@@ -18,6 +18,7 @@ type Journaling = "wal" | "rollback" | "immutable";
 const LATER_PAGE = 3;
 
 interface Checks {
+  readonly sums: PageSums;
   isSuspended: boolean;
   /** The pages that have failed. */
   readonly bad: Set<number>;
@@ -47,7 +48,7 @@ export function withPageSums(db: Database, path: string, journaling: Journaling)
     db.close();
     throw error;
   }
-  const checks: Checks = { isSuspended: false, bad: new Set() };
+  const checks: Checks = { sums, isSuspended: false, bad: new Set() };
   checksOf.set(db, checks);
   hookPages(db, {
     accepts: (page, content) => {
@@ -69,6 +70,11 @@ export function withPageSums(db: Database, path: string, journaling: Journaling)
     },
   });
   return db;
+}
+
+/** Call it when another connection has checkpointed the database. */
+export function rereadSums(db: Database): void {
+  checksOf.get(db)?.sums.dropCache();
 }
 
 /** Runs `work` without checking the pages that it reads. Pages that it writes still get their sums. */

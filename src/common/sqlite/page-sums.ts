@@ -20,8 +20,14 @@ const CLOSED = 0;
 /** The offset of the u32be in the first page that counts the transactions of a database with a rollback journal. */
 const CHANGE_COUNTER_AT = 24;
 
-/** Both supported architectures are little-endian. */
-const entry = new Uint32Array(ENTRY_BYTES / Uint32Array.BYTES_PER_ELEMENT);
+/** An entry is a value and its check. Both supported architectures are little-endian. */
+const ENTRY_WORDS = 2;
+/** Entries are read and written in blocks, because a system call for each page would cost a third as much as the page itself. */
+const BLOCK_ENTRIES = 512;
+/** A connection caches up to 1 MiB of entries, for 512 MiB of its database. */
+const CACHED_BLOCKS_MAX = 256;
+
+const entry = new Uint32Array(ENTRY_WORDS);
 
 export function sumsPath(database: string): string {
   return database + SUMS_SUFFIX;
@@ -32,14 +38,22 @@ function checkOf(index: number, value: number): number {
   return ~(value ^ index) >>> 0;
 }
 
+function putEntry(entries: Uint32Array, at: number, index: number, value: number): void {
+  entries[at * ENTRY_WORDS] = value;
+  entries[at * ENTRY_WORDS + 1] = checkOf(index, value);
+}
+
+function entryOf(entries: Uint32Array, at: number, index: number): number | null {
+  const value = entries[at * ENTRY_WORDS] as number;
+  return entries[at * ENTRY_WORDS + 1] === checkOf(index, value) ? value : null;
+}
+
 /** The content of the sums of a closed database with this content. */
 export function sumsOf(database: Uint8Array): Uint32Array {
   const pages = database.length / PAGE_BYTES;
-  const entries = new Uint32Array((pages + 1) * entry.length);
-  for (let page = 1; page <= pages; page++) {
-    const sum = Bun.hash.crc32(database.subarray((page - 1) * PAGE_BYTES, page * PAGE_BYTES));
-    entries.set([sum, checkOf(page, sum)], page * entry.length);
-  }
+  const entries = new Uint32Array((pages + 1) * ENTRY_WORDS);
+  for (let page = 1; page <= pages; page++)
+    putEntry(entries, page, page, Bun.hash.crc32(database.subarray((page - 1) * PAGE_BYTES, page * PAGE_BYTES)));
   return entries;
 }
 
@@ -68,6 +82,11 @@ export class PageSums implements Disposable {
   #fd: number | null = null;
   /** Sums were changed for pages that SQLite has not synced yet. */
   #isChanged = false;
+  /** Cached entries, by the first index of their block. */
+  readonly #blocks = new Map<number, Uint32Array>();
+  /** The sums of consecutive pages that are not in the file yet. */
+  #run: { readonly entries: Uint32Array; readonly first: number; count: number } | null = null;
+  #runEntries: Uint32Array | null = null;
 
   /** With `isReadOnly`, the file is neither created nor changed. */
   constructor(database: string, isReadOnly = false) {
@@ -91,30 +110,62 @@ export class PageSums implements Disposable {
 
   /** Forgets a file that somebody has deleted. Other connections use its successor. */
   #followPath(): void {
-    if (this.#fd !== null && fstatSync(this.#fd).nlink === 0) this[Symbol.dispose]();
+    if (this.#fd !== null && fstatSync(this.#fd).nlink === 0) this.#close();
+  }
+
+  /** Leaves the entries that cannot be read as 0. */
+  #read(entries: Uint32Array, first: number): Uint32Array {
+    try {
+      const fd = this.#open();
+      if (fd !== null) readSync(fd, entries, 0, entries.byteLength, first * ENTRY_BYTES);
+    } catch {
+      entries.fill(0);
+    }
+    return entries;
   }
 
   #get(index: number): number | null {
-    try {
-      const fd = this.#open();
-      if (fd === null || readSync(fd, entry, 0, ENTRY_BYTES, index * ENTRY_BYTES) < ENTRY_BYTES) return null;
-    } catch {
-      return null;
-    }
-    const value = entry[0] as number;
-    return entry[1] === checkOf(index, value) ? value : null;
+    return entryOf(this.#read(entry.fill(0), index), 0, index);
   }
 
-  /** Returns false if the file may still have the former value. */
-  #set(index: number, value: number): boolean {
+  /** It may be outdated, so it can only confirm a page. */
+  #cached(page: number): number | null {
+    const at = page % BLOCK_ENTRIES;
+    let block = this.#blocks.get(page - at);
+    if (block === undefined) {
+      if (this.#blocks.size === CACHED_BLOCKS_MAX) return null;
+      block = this.#read(new Uint32Array(BLOCK_ENTRIES * ENTRY_WORDS), page - at);
+      this.#blocks.set(page - at, block);
+    }
+    return entryOf(block, at, page);
+  }
+
+  /** Call it when another connection has written pages. A cached sum would confirm a page whose write was lost. */
+  dropCache(): void {
+    if (this.#blocks.size > 0) this.#blocks.clear();
+  }
+
+  /** Returns false if the file may still have the former entries. */
+  #write(entries: Uint32Array, first: number, count: number): boolean {
     try {
       const fd = this.#open();
-      entry[0] = value;
-      entry[1] = checkOf(index, value);
-      return fd === null || writeSync(fd, entry, 0, ENTRY_BYTES, index * ENTRY_BYTES) === ENTRY_BYTES;
+      return fd === null || writeSync(fd, entries, 0, count * ENTRY_BYTES, first * ENTRY_BYTES) === count * ENTRY_BYTES;
     } catch {
       return false;
     }
+  }
+
+  #set(index: number, value: number): void {
+    putEntry(entry, 0, index, value);
+    this.#write(entry, index, 1);
+  }
+
+  /** A full disk costs sums, but never the write of a page. @throws system errors */
+  #flush(): void {
+    const run = this.#run;
+    if (run === null) return;
+    if (!this.#write(run.entries, run.first, run.count)) this.#cut(run.first);
+    this.#run = null;
   }
 
   /** Returns whether any entry was cut off. @throws system errors */
@@ -130,32 +181,38 @@ export class PageSums implements Disposable {
     return this.#get(page) !== null;
   }
 
-  /** Checks a page that was read from the database file. `content` is null if the file ends before the page does. */
+  /** Checks a page that was read from the database file. `content` is null if the file ends before the page does. @throws system errors */
   accepts(page: number, content: Uint8Array | null): boolean {
+    this.#flush();
     const found = content === null ? null : Bun.hash.crc32(content);
-    let known = this.#get(page);
-    if (known !== null && known !== found) {
-      this.#followPath();
-      known = this.#get(page);
-    }
+    if (found !== null && found === this.#cached(page)) return true;
+    this.#followPath();
+    const known = this.#get(page);
     if (known === null && found !== null && !this.#isReadOnly) this.#set(page, found);
     return known === null || known === found;
   }
 
-  /** Records a page that was written. A full disk costs sums, but never the write. @throws system errors */
+  /** Records a page that was written. Other connections see its sum after sync(). @throws system errors */
   written(page: number, content: Uint8Array): void {
     if (!this.#isChanged) this.#followPath();
     this.#isChanged = true;
-    if (!this.#set(page, Bun.hash.crc32(content))) this.#cut(page);
+    this.dropCache();
+    if (this.#run !== null && (page !== this.#run.first + this.#run.count || this.#run.count === BLOCK_ENTRIES)) this.#flush();
+    this.#runEntries ??= new Uint32Array(BLOCK_ENTRIES * ENTRY_WORDS);
+    this.#run ??= { entries: this.#runEntries, first: page, count: 0 };
+    putEntry(this.#run.entries, this.#run.count++, page, Bun.hash.crc32(content));
   }
 
   /** Durably forgets the sums behind this many pages. A sum without its page would show a file that was cut. @throws system errors */
   truncate(pages: number): void {
+    this.#flush();
+    this.dropCache();
     if (this.#cut(pages + 1)) this.sync();
   }
 
   /** @throws system errors */
   sync(): void {
+    this.#flush();
     if (this.#isChanged && this.#fd !== null) fdatasyncSync(this.#fd);
     this.#isChanged = false;
   }
@@ -186,13 +243,22 @@ export class PageSums implements Disposable {
 
   /** The same for the first page that was read. It forgets all sums if another program has committed a transaction. @throws system errors */
   compareChanges(firstPage: Uint8Array): void {
+    this.dropCache();
     if (changeCounterOf(firstPage) <= (this.#get(0) ?? -1)) return;
     this.truncate(0);
     this.recordChanges(firstPage);
   }
 
-  [Symbol.dispose](): void {
+  #close(): void {
     if (this.#fd !== null) closeSync(this.#fd);
     this.#fd = null;
+  }
+
+  [Symbol.dispose](): void {
+    try {
+      this.#flush();
+    } finally {
+      this.#close();
+    }
   }
 }
