@@ -14,7 +14,7 @@ export function registerBackup(program: Command): void {
     .requiredOption("--to <place>", "backup directory, or s3://BUCKET/PREFIX")
     .option("--keep <n>", "number of backups to keep", "7")
     .option("--verify", "also read the chunks that earlier backups have stored, and replace corrupt ones")
-    .option("--force", "continue even if a tenant of the previous backup now has no namespace");
+    .option("--force", "continue even if a tenant of the previous backup now has no namespace, or other keys");
   withS3Options(backup)
     .option("--json", "print JSON")
     .addHelpText(

@@ -3,11 +3,8 @@
  * removes the manifest, and then looks for a hold. So at least one of them sees the other.
  */
 import { messageOf } from "#common/message-of.ts";
-import { pointPath, removePoint } from "./point.ts";
+import { NODE_DATABASE, pointPath, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
-
-/** Every backup has this file. */
-const HELD_FILE = "node.db";
 
 /** @throws Error, one line, if the backup was pruned */
 export async function requirePoint(store: BackupStore, name: string): Promise<void> {
@@ -19,7 +16,7 @@ export async function requirePoint(store: BackupStore, name: string): Promise<vo
 export async function holdPoint(store: BackupStore, name: string, warn: (line: string) => void): Promise<AsyncDisposable> {
   await using held = new AsyncDisposableStack();
   try {
-    held.use(await store.hold(pointPath(name, HELD_FILE)));
+    held.use(await store.hold(pointPath(name, NODE_DATABASE)));
   } catch (error) {
     warn(`warning: backup ${name} cannot be protected from pruning (${messageOf(error)}); run no backup to this place meanwhile`);
   }
@@ -29,7 +26,7 @@ export async function holdPoint(store: BackupStore, name: string, warn: (line: s
 
 /** Deletes a backup. Returns false if a restore holds the backup, which then stays. */
 export async function removeUnlessHeld(store: BackupStore, name: string): Promise<boolean> {
-  const isHeld = (): Promise<boolean> => store.isHeld(pointPath(name, HELD_FILE));
+  const isHeld = (): Promise<boolean> => store.isHeld(pointPath(name, NODE_DATABASE));
   if (await isHeld()) return false;
   const manifest = await store.get(pointPath(name));
   await store.remove(pointPath(name));

@@ -3,7 +3,7 @@
  *
  *     points/<time>/backup.json                       the manifest, written last: without it the point is incomplete
  *     points/<time>/node.db  pki/...  policy.json     as in the data directory
- *     points/<time>/tenants/<tenant>/namespaces/...
+ *     points/<time>/tenants/<tenant>/namespaces/...   a database has its -sums only if it has bad pages
  *     points/<time>/tenants/<tenant>/chunks.ids       the sorted ids of all chunks that it needs, 32 bytes each
  *     chunks/<tenant>/<2 hex>/<64 hex>                deduplicated across points, as in the data directory
  *     corrupt-chunks/<tenant>/<64 hex>                see suspect-chunks.ts
@@ -19,6 +19,10 @@ import type { BackupStore } from "./store.ts";
 const POINTS = "points";
 const MANIFEST = "backup.json";
 export const LAYOUT_FORMAT = 1;
+/** Every backup has this file. */
+export const NODE_DATABASE = "node.db";
+/** Matches the path of a namespace's database, and captures the name of its directory. */
+export const SHARD_PATH = /^tenants\/[^/]+\/namespaces\/([^/]+)\/shard\.db$/;
 
 /** Rejects path traversal: control of the backups must not let anyone make root write outside the data directory. */
 const pathSchema = z.string().refine((path) => path.split("/").every((part) => !["", ".", ".."].includes(part)) && !path.includes("\0"));
@@ -37,6 +41,12 @@ export const pointSchema = z.object({
   damages: z.number(),
   tenants: z.array(z.string().regex(TENANT_NAME_PATTERN)),
   files: z.array(z.object({ path: pathSchema, sha256: z.string() })),
+  /** The paths of the corrupt files. A tenant's list of ids stands for its chunks. Releases up to 0.8.0 omit this and the next two. */
+  corrupt: z.array(z.string()).optional(),
+  /** The corrupt databases whose chunks are unknown. The backup has all chunks of their tenants. */
+  unreadable: z.array(z.string()).optional(),
+  /** The backups with keys that --force has allowed to change since. They are not pruned. */
+  formerKeys: z.array(z.object({ tenant: z.string(), backup: z.string() })).optional(),
 });
 export type Point = z.infer<typeof pointSchema>;
 

@@ -5,6 +5,7 @@ import { BATCH_CHUNKS_MAX } from "#node/chunks/chunk-store.ts";
 import { PART_NAME_PATTERN } from "#node/chunks/nesting/rules.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import { removeUnlessHeld } from "./held-point.ts";
+import { sparedPoints } from "./last-intact.ts";
 import { chunksDirectory, hasIntactIds, type Point, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
@@ -13,9 +14,8 @@ export async function prune(store: BackupStore, keep: number, own: string): Prom
   const { points, broken } = await readPoints(store);
   // Without the lock, an unfinished backup may be a running one.
   await store.confirmLock?.();
-  // The newest backup without corruption may have the only good copy of some data.
-  const intact = [...points].findLast(([, { damages: corruptions }]) => corruptions === 0)?.[0];
-  const old = [...points.keys()].slice(0, -keep).filter((name) => name !== intact && name !== own);
+  const spared = sparedPoints(points, own);
+  const old = [...points.keys()].slice(0, -keep).filter((name) => !spared.has(name) && name !== own);
   const countBefore = points.size;
   for (const name of broken) await removePoint(store, name);
   for (const name of old) {

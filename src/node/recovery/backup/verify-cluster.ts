@@ -10,9 +10,11 @@ import type { VerifyReport } from "#node/maintenance/verify.ts";
 import { retiredShard } from "#node/metadata/sqlite/engine.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import type { ShardName } from "#node/monitoring/health/findings.ts";
-import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
+import { problemsOfCopy } from "./check-copies.ts";
+import { holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
 import { DirectoryStore } from "./directory-store.ts";
-import { problemsOfCopy, verifyReplicas } from "./verify-replicas.ts";
+import type { StoredChunks } from "./stored-chunks.ts";
+import { verifyReplicas } from "./verify-replicas.ts";
 
 /** This many chunks, of up to 4 MiB each, keep a store and a network busy. */
 const CHUNKS_AT_ONCE = 8;
@@ -87,7 +89,7 @@ async function readRecords(
 }
 
 async function verifyChunks(
-  chunks: ClusterChunks,
+  chunks: StoredChunks,
   tenant: string,
   referred: ChunkIdSet,
   report: VerifyReport,

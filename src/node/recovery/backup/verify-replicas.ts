@@ -7,9 +7,8 @@ import { Key, parseHas } from "#node/cluster/layout/key-layout.ts";
 import { commandIdentity, fetchCopy } from "#node/cluster/replication/peers.ts";
 import { ranked } from "#node/cluster/state/placement.ts";
 import { readKeys } from "#node/cluster/state/read-keys.ts";
-import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
-import { toNodeError } from "#node/metadata/tables/errors.ts";
 import type { ShardName } from "#node/monitoring/health/findings.ts";
+import { problemsOfCopy } from "./check-copies.ts";
 
 export interface ReplicaCheck {
   readonly file: ClusterFile;
@@ -19,21 +18,6 @@ export interface ReplicaCheck {
   readonly corruptAtOwner: readonly ShardName[];
   readonly stop: AbortSignal;
   readonly onCorruption: (line: string) => void;
-}
-
-/** Verifies a copy of a shard. A database that cannot be read is one more problem. @throws NodeError */
-export async function* problemsOfCopy(path: string, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
-  let shard: SqliteShard | null = null;
-  try {
-    shard = new SqliteShard(path);
-    yield* shard.verify(onChunk);
-  } catch (error) {
-    const failure = toNodeError(error);
-    if (failure.code !== "damaged") throw failure;
-    yield `database: ${failure.message}`;
-  } finally {
-    await shard?.close();
-  }
 }
 
 /** Skips replicas that are down or still need their copy, which `cluster status` reports. @throws GrpcError, TransportError, NodeError */
