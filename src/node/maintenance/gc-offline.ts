@@ -1,6 +1,6 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
 
-import { existsSync, rmSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { readCluster } from "#common/pki/cluster.ts";
 import { keepingOwner, restoreOwner } from "#common/process/hand-over.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
@@ -13,8 +13,9 @@ import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { Findings } from "#node/monitoring/health/findings.ts";
 import { EarlyBackups } from "#node/recovery/backup/early-backups.ts";
-import { MetadataBackups } from "#node/recovery/backup/metadata-backups.ts";
+import { MetadataBackups, removeMetadataCopy } from "#node/recovery/backup/metadata-backups.ts";
 import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
@@ -79,6 +80,8 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
         tenants,
         database,
         requireComplete,
+        instance: database.instance,
+        findings: new Findings(SILENT),
         grants: null,
         permit: ALWAYS,
         term: () => new DirectoryTimeline(directory).term(),
@@ -86,7 +89,7 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
         logger: SILENT,
       };
       // A node that was killed during a backup has left its copy.
-      rmSync(directory.metadataCopy, { force: true });
+      removeMetadataCopy(directory);
       collector.respectBackups(new EarlyBackups(new MetadataBackups(options)));
     }
     return await sweepForOperator(collector, tenants, request, 0);

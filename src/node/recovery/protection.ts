@@ -2,6 +2,7 @@
 import { readCluster } from "#common/pki/cluster.ts";
 import type { Member } from "#node/cluster/member.ts";
 import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
 import { type GarbageCollector, GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
 import type { Findings } from "#node/monitoring/health/findings.ts";
@@ -11,7 +12,8 @@ import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBack
 import { MetadataObjects } from "./backup/metadata-objects.ts";
 import type { Safeguards } from "./safeguards.ts";
 
-export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "grants" | "logger"> {
+export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "grants" | "logger"> {
+  readonly database: NodeDatabase;
   readonly safeguards: Safeguards;
   readonly reserve: Pick<DiskReserve, "problem">;
   readonly findings: Findings;
@@ -37,8 +39,9 @@ export class Protection {
       isShredded: (tenant) => options.database.isShredded(tenant),
       shreddedTenants: options.database.shreddedTenants,
     };
+    const instance = safeguards.witness === null ? options.database.instance : null;
     this.#backups =
-      objects && new MetadataBackups({ ...options, database, objects, permit: safeguards, term, requireComplete, intervalMs });
+      objects && new MetadataBackups({ ...options, database, instance, objects, permit: safeguards, term, requireComplete, intervalMs });
     if (this.#backups !== null && intervalMs > 0) collector.respectBackups(new EarlyBackups(this.#backups));
   }
 

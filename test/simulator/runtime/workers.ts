@@ -8,6 +8,7 @@ const WORKERS = [
   "client/cache/disk/disk-worker.ts",
   "node/metadata/checkpoint/checkpoint-worker.ts",
   "node/metadata/shrink/vacuum-worker.ts",
+  "node/recovery/backup/structure-worker.ts",
 ];
 
 interface WorkerScope {

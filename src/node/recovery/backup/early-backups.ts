@@ -10,10 +10,8 @@
 import { MIB } from "#common/protocol/limits.ts";
 import type { BackupRenewal } from "#node/maintenance/disposal.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
-import type { MetadataBackups } from "./metadata-backups.ts";
+import { type MetadataBackups, PAUSE_FACTOR } from "./metadata-backups.ts";
 
-/** A pause of this many times a backup's duration keeps early backups to a tenth of the time, however large the databases are. */
-const PAUSE_FACTOR = 9;
 /** The pause after a failure. It is short, because a deletion on a full store may have made space for the backup. */
 const RETRY_MS = 10_000;
 /** Less garbage than this is not worth the requests of a backup, however small the databases are. */
@@ -50,6 +48,8 @@ export class EarlyBackups implements BackupRenewal {
   }
 
   #isPaused(tenant: Tenant): boolean {
+    // The regular rounds repeat such a backup, which frees nothing until the corruption is gone.
+    if (this.#backups.isHeldBack(tenant)) return true;
     return performance.now() < (this.#pausedUntilMs.get(tenant) ?? 0);
   }
 

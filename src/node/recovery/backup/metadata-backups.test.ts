@@ -11,6 +11,7 @@ import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "#node/chunks/store-records.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { Findings } from "#node/monitoring/health/findings.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { MetadataBackups } from "./metadata-backups.ts";
@@ -47,6 +48,8 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
     directory,
     tenants,
     database,
+    instance: database.instance,
+    findings: new Findings(logger),
     permit,
     term: async () => 0,
     requireComplete: nothing,
