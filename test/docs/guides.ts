@@ -162,6 +162,8 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     instructions: {
       "Stop the node, and move what is left of its data directory to `/srv/kiseki.old`": "stop_node && mv /srv/kiseki{,.old}",
       "Then stop it and delete its directory": "stop_node /srv/restored && rm -r /srv/restored",
+      "With that id in `$id`":
+        'chunk=$(ls -S /srv/kiseki/tenants/acme/chunks/??/* | head -n 1) && id=$(basename "$chunk") && dd if=/dev/zero of="$chunk" bs=64 count=1 conv=notrunc && ! kiseki fsck /mnt/data --data',
       "an unused bucket prefix": "start_s3",
       "A minute after its start": "repeat eval 'rclone ls s3:BUCKET/PREFIX/_kiseki | grep tenant-acme'",
       "If you lose its disk, and have a copy of its `pki` directory":
@@ -174,7 +176,11 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Remount all clients. Mounts from": "kiseki umount /mnt/data && kiseki mount /mnt/data",
       "Stop any nodes that still run, and empty their data directories": "stop_nodes && rm -r /srv/kiseki /srv/b /srv/c",
     },
-    commands: { "kiseki mount": hasLabels("/mnt/data/train"), "kiseki fsck": hasResults },
+    commands: {
+      "kiseki mount": hasLabels("/mnt/data/train"),
+      "kiseki fsck": hasResults,
+      "chown --reference": { check: "kiseki fsck /mnt/data --data" },
+    },
     longFrom: "an unused bucket prefix",
   },
   "docs/operate/TENANTS.md": {
