@@ -12,7 +12,7 @@ import { openOwned } from "#common/process/owned-file.ts";
 import { syncPath } from "#common/process/replace-file.ts";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 
-export const SUMS_SUFFIX = "-sums";
+const SUMS_SUFFIX = "-sums";
 export const ENTRY_BYTES = 8;
 /** The values of entry 0 for a database with a WAL. */
 const OPEN = 1;
