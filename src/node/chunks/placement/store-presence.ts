@@ -6,8 +6,15 @@
  * checked every second or two while the store is used.
  */
 
+import { type Hedging, hedge } from "#common/async/hedge.ts";
+
 /** A check for each upload would double the requests of small files. */
 const VALID_MS = 2_000;
+/**
+ * Many requests wait for one read of the mark or of a placement record. If it is lost, the S3 client would repeat it only after 12 s.
+ * The first failure decides, because it may be a wrong mark.
+ */
+export const SHARED_READS: Hedging = { everyMs: 1_000, attemptsMax: 12, failuresMax: 1 };
 
 export class StorePresence {
   readonly #readMark: () => Promise<void>;
@@ -38,7 +45,7 @@ export class StorePresence {
     const check = async (): Promise<void> => {
       const begunMs = performance.now();
       try {
-        await this.#readMark();
+        await hedge(this.#readMark, SHARED_READS);
         this.#foundMs = begunMs;
       } catch (error) {
         this.#foundMs = Number.NEGATIVE_INFINITY;

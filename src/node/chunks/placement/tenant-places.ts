@@ -1,12 +1,13 @@
 /** Opens each tenant's store on demand, so that an unreachable one blocks neither the node's start nor other tenants. */
 
+import { hedge } from "#common/async/hedge.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 import { requireOwner } from "../objects/owner-mark.ts";
 import { openPlace } from "../open-place.ts";
 import { readAccess } from "./access-file.ts";
 import { type PlacementRecord, proposeRecord, readRecord, requireToken } from "./record.ts";
-import { StorePresence } from "./store-presence.ts";
+import { SHARED_READS, StorePresence } from "./store-presence.ts";
 
 /** The main store has no space for the tenant's record. Its existing chunks are there, but no more may be stored. */
 export class Undecided extends NodeError {}
@@ -50,7 +51,7 @@ export class TenantPlaces {
   }
 
   async #find(tenant: string): Promise<ObjectPlace> {
-    const { store } = (await readRecord(this.#main, tenant)) ?? (await this.#placeInMain(tenant));
+    const { store } = (await hedge(() => readRecord(this.#main, tenant), SHARED_READS)) ?? (await this.#placeInMain(tenant));
     if (store === null) return this.#main;
     const access = readAccess(this.#accessFile).get(tenant);
     if (access === undefined)
