@@ -15,10 +15,12 @@ export class PeerLinks {
   /** The connections to other nodes, by address. */
   readonly #links = new Map<string, Promise<NodeClient>>();
   readonly #skipUntilMs = new Map<string, number>();
+  readonly #skipMs: number;
   #isClosed = false;
 
-  constructor(identity: () => TlsIdentity) {
+  constructor(identity: () => TlsIdentity, skipMs: number = SKIP_MS) {
     this.#identity = identity;
+    this.#skipMs = skipMs;
   }
 
   /** @throws TransportError, NodeError */
@@ -30,7 +32,7 @@ export class PeerLinks {
       return (await (await link).call(op, request, { timeoutMs: REQUEST_TIMEOUT_MS })).response;
     } catch (error) {
       if (!(error instanceof NodeError)) this.#drop(address, link);
-      if (error instanceof TransportError && error.kind !== "closed") this.#skipUntilMs.set(address, performance.now() + SKIP_MS);
+      if (error instanceof TransportError && error.kind !== "closed") this.#skipUntilMs.set(address, performance.now() + this.#skipMs);
       throw error;
     }
   }
