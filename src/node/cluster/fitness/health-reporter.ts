@@ -26,7 +26,7 @@ export interface HealthReporterOptions {
 export class HealthReporter {
   readonly own: SelfCheck;
   readonly #options: HealthReporterOptions;
-  /** Pings have their own links, because a failed ping would make other requests skip the node. */
+  /** Pings have their own links, which skip no node after a timeout. Otherwise one lost ping would fail the next ones too. */
   readonly #links: PeerLinks;
   #store: StoreCheck | null = null;
   #all: ClusterHealth | null = null;
@@ -37,12 +37,13 @@ export class HealthReporter {
   constructor(options: HealthReporterOptions) {
     const { node, directory, state, identity } = options;
     this.#options = options;
-    this.#links = new PeerLinks(identity);
+    this.#links = new PeerLinks(identity, 0);
     this.own = new SelfCheck({
       node,
       peers: () => [...state.below(Key.node.below())].map(([name]) => name).filter((name) => name !== node),
       ping: (peer) => this.#links.call(state.text(Key.node(peer)) ?? "", "ping", {}),
       health: () => this.all,
+      ownerOf: (tenant) => state.text(Key.owner(tenant)),
       syncDisk: () => syncProbeFile(directory),
       freeSpace: () => freeSpaceOf(directory),
       store: () => this.#store,

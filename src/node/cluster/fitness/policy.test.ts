@@ -22,6 +22,24 @@ test.each<[string, Record<string, string>, string, string]>([
   expect(Object.keys(silent).filter((node) => isIsolated(health, node))).toEqual([...isolated]);
 });
 
+// Node a is cut off from b and c. The columns are what a and b report, and whether a is isolated.
+test.each<[string, Partial<NodeHealth>, Partial<NodeHealth>, boolean]>([
+  ["has all its clients", { wantedOwners: ["a"] }, { wantedOwners: [] }, false],
+  ["has all its clients, and so has b", { wantedOwners: ["a"] }, { wantedOwners: ["b"], hasClients: true }, false],
+  ["has a client, and another looks for it at b", { wantedOwners: ["a"] }, { wantedOwners: ["a"], hasClients: true }, true],
+  ["only redirects clients", { wantedOwners: ["b"], hasClients: true }, { wantedOwners: [] }, true],
+  ["has no clients", { wantedOwners: [] }, { wantedOwners: [] }, true],
+  ["has clients, and b of 0.8.0 has none", { wantedOwners: ["a"] }, {}, false],
+  ["has clients, and so has b of 0.8.0", { wantedOwners: ["a"] }, { hasClients: true }, true],
+])("[CLUSTER-35] an outvoted node that %s", (_, a, b, isolated) => {
+  const health = new Map([
+    ["a", { ...FIT, silentPeers: ["b", "c"], ...a }],
+    ["b", { ...FIT, silentPeers: ["a"], ...b }],
+    ["c", { ...FIT, silentPeers: ["a"], wantedOwners: [] }],
+  ]);
+  expect([...health.keys()].filter((node) => isIsolated(health, node))).toEqual(isolated ? ["a"] : []);
+});
+
 test.each<[string[], string[], string[], boolean]>([
   [[], [], [], false],
   [["disk"], [], [], true],

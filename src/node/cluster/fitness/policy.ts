@@ -6,9 +6,19 @@ function isOutvoted(health: ClusterHealth, node: string): boolean {
   return 2 * accusersOf(health, node).length > health.size - Number(health.has(node));
 }
 
+/** Whether the node serves clients, and none of its clients looks for it at an accuser. A handover would then only strand them. */
+function hasAllItsClients(health: ClusterHealth, node: string): boolean {
+  if (health.get(node)?.wantedOwners?.includes(node) !== true) return false;
+  return !accusersOf(health, node).some((accuser) => {
+    const report = health.get(accuser);
+    // A node of 0.8.0 does not say whose clients reach it.
+    return report?.wantedOwners?.includes(node) ?? report?.hasClients;
+  });
+}
+
 /** Whether the node is on the losing side of a network fault. In a tie, as between two nodes, the side that clients still reach wins. */
 export function isIsolated(health: ClusterHealth, node: string): boolean {
-  if (!isOutvoted(health, node)) return false;
+  if (!isOutvoted(health, node) || hasAllItsClients(health, node)) return false;
   const hasClients = (name: string): boolean => health.get(name)?.hasClients === true;
   return accusersOf(health, node).some((accuser) => !isOutvoted(health, accuser) || (hasClients(accuser) && !hasClients(node)));
 }

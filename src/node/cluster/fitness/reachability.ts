@@ -16,11 +16,16 @@ export interface ReachabilityOptions {
   readonly peers: () => string[];
   readonly ping: (node: string) => Promise<unknown>;
   readonly health: () => ClusterHealth;
+  readonly ownerOf: (tenant: string) => string | null;
 }
 
 export class Reachability {
   readonly #options: ReachabilityOptions;
   #pings = new Map<string, Probe>();
+  /** The tenants whose clients have sent a request since the last tick. An open connection alone proves nothing. */
+  readonly #requested = new Set<string>();
+  /** By tenant, the ticks since its last request during the current network trouble. */
+  readonly #requestAges = new Map<string, number>();
   #isAdmitting = false;
   #ticksWithoutClients = CLIENT_TICKS;
   #accusedTicks = 0;
@@ -30,13 +35,14 @@ export class Reachability {
     this.#options = options;
   }
 
-  noteClientRequest(): void {
+  noteClientRequest(tenant: string): void {
+    this.#requested.add(tenant);
     this.#ticksWithoutClients = 0;
   }
 
   noteClientConnection(): void {
     this.#isAdmitting = true;
-    this.noteClientRequest();
+    this.#ticksWithoutClients = 0;
   }
 
   get isCutOff(): boolean {
@@ -48,12 +54,13 @@ export class Reachability {
     return this.#pings.get(node)?.isAiling === true;
   }
 
-  get report(): Pick<NodeHealth, "silentPeers" | "cutOffFrom" | "hasClients"> {
-    const { health, node } = this.#options;
+  get report(): Pick<NodeHealth, "silentPeers" | "cutOffFrom" | "hasClients" | "wantedOwners"> {
+    const { health, node, ownerOf } = this.#options;
     return {
       silentPeers: this.#silentPeers,
       cutOffFrom: this.#accusedTicks >= CONFIRM_TICKS ? accusersOf(health(), node) : [],
       hasClients: this.#silentPeers.length > 0 && this.#ticksWithoutClients < CLIENT_TICKS,
+      wantedOwners: [...new Set([...this.#requestAges.keys()].flatMap((tenant) => ownerOf(tenant) ?? []))].sort(),
     };
   }
 
@@ -67,12 +74,25 @@ export class Reachability {
     this.#ticksWithoutClients = this.#silentPeers.length === 0 ? CLIENT_TICKS : this.#ticksWithoutClients + 1;
     this.#pings = new Map(peers().map((peer) => [peer, this.#pings.get(peer) ?? new Probe(() => ping(peer))]));
     for (const probe of this.#pings.values()) probe.tick(isPunctual);
+    this.#ageRequests();
     // While mounts return after a failover, a ping can wait behind hundreds of handshakes.
     const hadTime = isPunctual && !this.#isAdmitting;
     this.#isAdmitting = false;
     const count = (ticks: number, holds: boolean): number => (holds && (hadTime || ticks >= CONFIRM_TICKS) ? ticks + 1 : 0);
     this.#accusedTicks = count(this.#accusedTicks, accusersOf(health(), node).length > 0);
     this.#isolatedTicks = count(this.#isolatedTicks, isIsolated(health(), node));
+  }
+
+  /** Requests count from the first slow ping, so that the reports tell where the clients are by the time that a peer is silent. */
+  #ageRequests(): void {
+    const { node, health } = this.#options;
+    for (const tenant of this.#requested) this.#requestAges.set(tenant, 0);
+    this.#requested.clear();
+    const hasTrouble = [...this.#pings.values()].some(({ isAiling }) => isAiling) || accusersOf(health(), node).length > 0;
+    for (const [tenant, ticks] of this.#requestAges) {
+      if (hasTrouble && ticks < CLIENT_TICKS) this.#requestAges.set(tenant, ticks + 1);
+      else this.#requestAges.delete(tenant);
+    }
   }
 
   pingAll(): void {

@@ -19,6 +19,7 @@ class Checked {
     peers: () => ["b", "c"],
     ping: () => this.ping(),
     health: () => this.#health,
+    ownerOf: (tenant) => (tenant === "own" ? "a" : "b"),
     syncDisk: () => this.disk(),
     freeSpace: () => this.space,
     store: () => ({ isSuspect: false, checkCommon: () => this.store() }),
@@ -74,6 +75,26 @@ test("[CLUSTER-17] missed pings do not count while a node admits mounts", async 
     expect((await node.pass(2)).faults).toEqual([]);
   }
   expect(await node.pass(3)).toMatchObject({ faults: ["network"], cutOffFrom: ["b", "c"] });
+});
+
+test("[CLUSTER-35] only recent requests during a network fault show where the clients are", async () => {
+  const node = new Checked();
+  node.check.network.noteClientRequest("own");
+  expect((await node.pass(1)).wantedOwners).toEqual([]);
+  node.ping = hangs;
+  node.check.network.noteClientConnection();
+  expect((await node.pass(4)).wantedOwners).toEqual([]);
+  for (const tenant of ["other", "own"]) node.check.network.noteClientRequest(tenant);
+  expect(await node.pass(1)).toMatchObject({ silentPeers: [], wantedOwners: ["a", "b"] });
+  expect((await node.pass(14)).wantedOwners).toEqual(["a", "b"]);
+  expect((await node.pass(1)).wantedOwners).toEqual([]);
+});
+
+test("[CLUSTER-35] a node that still reaches its accusers reports its clients too", async () => {
+  const node = new Checked();
+  node.setPeerReports({ silentPeers: ["a"] });
+  node.check.network.noteClientRequest("own");
+  expect((await node.pass(1)).wantedOwners).toEqual(["a"]);
 });
 
 test("[CLUSTER-17] each relapse doubles the probation", async () => {

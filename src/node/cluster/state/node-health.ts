@@ -24,6 +24,8 @@ const healthSchema = z.object({
   cutOffFrom: z.array(z.string()),
   /** Whether clients still reach this node while a peer is silent. */
   hasClients: z.boolean(),
+  /** During a network fault, the owners whose clients come to this node: itself, or those it redirects to. kiseki 0.8.0 omits it. */
+  wantedOwners: z.array(z.string()).optional(),
   /** Whether the node was unfit too recently to get tenants for the sake of balance. */
   isOnProbation: z.boolean(),
 });
