@@ -85,6 +85,34 @@ longTest("an owner that receives packets and can send none yields", () => cutOff
 longTest("of two nodes, an owner without its data network yields", () => cutOff(["a", "b"], true, false));
 longTest("of two nodes, the owner stays when the replica loses its data network", () => cutOff(["a", "b"], false, false));
 
+longTest("[CLUSTER-35] an outvoted owner stays while it has all the mounts, and yields once one cannot reach it", async () => {
+  const network = await TestNetwork.create([...NODES, "etcd", "client"]);
+  const hosts = NODES.map((name) => network.host(name));
+  const cluster = await TestCluster.start({ hosts, etcd: { members: 1, hosts: [network.host("etcd")] }, init: LONG_LEASE });
+  const mount = await TestMount.mount(cluster, { host: network.host("client") });
+  const owner = await cluster.owner();
+  const local = await TestMount.mount(cluster, { host: network.host(owner) });
+  await cluster.untilHealthy();
+  const epoch = await epochOf(cluster);
+  const replicas = NODES.filter((name) => name !== owner);
+  const separate = (side: readonly string[], other: readonly string[]): Promise<void> =>
+    network.disturb(side.flatMap((one) => other.flatMap((two) => [[one, two] as const, [two, one] as const])));
+
+  await separate([owner, "client"], replicas);
+  const problems = async (): Promise<string> => (await run(KISEKI, ["cluster", "status", "--cluster", cluster.file])).stderr;
+  await until(async () => (await problems()).includes(`node ${owner} cannot be reached from ${replicas.join(", ")}`), "the accusations");
+  await Bun.sleep(OBSERVE_MS);
+  await runOk("dd", ["if=/dev/urandom", `of=${join(mount.path, "file")}`, "bs=200k", "count=1", "conv=fsync"]);
+  expect(await epochOf(cluster)).toBe(epoch);
+
+  await separate([owner], [...replicas, "client"]);
+  await expectWrites(cluster, mount);
+  expect(replicas).toContain(await cluster.owner());
+  await network.heal();
+  await local.unmount();
+  await cluster.kill();
+});
+
 /** Each node reaches one bucket through a gateway of its own. */
 async function startWithGateways(stack: DisposableStack): Promise<{ cluster: TestCluster; mount: TestMount; gateways: ScriptedS3[] }> {
   const gateways = NODES.map(() => stack.use(new ScriptedS3()));

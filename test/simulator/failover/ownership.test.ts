@@ -11,6 +11,10 @@ async function expectNoFindings(seeds: number, ...options: string[]): Promise<vo
   expect(result).toEqual({ status: 0, output: `${seeds} seeds from ${SEED}, 0 with findings\n` });
 }
 
+longTest("[CLUSTER-34, CLUSTER-35] a healthy owner keeps its tenant", () =>
+  expectNoFindings(10, "--scenario", "unfit", "--faults", "replica-uplinks,data-network:blips"),
+);
+
 test("[CLUSTER-16, CLUSTER-17] a partial fault only pauses applications, and ownership settles", () =>
   expectNoFindings(IS_LONG ? 40 : 1, "--scenario", "unfit"));
 

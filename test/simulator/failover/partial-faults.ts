@@ -21,3 +21,13 @@ export const PARTIAL_FAULTS: Record<string, PartialFault> = {
   },
   "no-store": ({ world, node, ms }) => world.network.block([node.name, S3_HOST], ms),
 };
+
+/** Cuts the other nodes off from `node` and from all clients. They still reach each other and etcd. */
+export const loseOtherUplinks: PartialFault = ({ world, cluster, node, ms }) => {
+  for (const { name } of cluster.nodes.filter((other) => other !== node)) {
+    for (const peer of [node.name, OPERATOR_HOST, ...world.mounts.map((mount) => mount.name)]) {
+      world.network.block([name, peer], ms);
+      world.network.block([peer, name], ms);
+    }
+  }
+};

@@ -9,7 +9,7 @@ import { SimulatedS3 } from "../store/simulated-s3.ts";
 import type { World } from "../world.ts";
 import { HOLDINGS } from "./holdings.ts";
 import { OwnerChanges } from "./owner-changes.ts";
-import { PARTIAL_FAULTS } from "./partial-faults.ts";
+import { loseOtherUplinks, PARTIAL_FAULTS } from "./partial-faults.ts";
 import { SteadyWriter } from "./steady-writer.ts";
 import { forbidErrors, startSite } from "./steps.ts";
 
@@ -23,6 +23,8 @@ const RESPITE_MS = [10_000, 25_000] as const;
 interface Pattern {
   /** Otherwise the fault strikes only the first owner. */
   readonly strikesAll: boolean;
+  /** The owner is healthy, and must keep the tenant. */
+  readonly isHarmless?: boolean;
   readonly bouts: number;
   readonly boutMs: readonly [least: number, most: number];
 }
@@ -32,18 +34,20 @@ const PATTERNS: Record<string, Pattern> = {
   all: { strikesAll: true, bouts: 1, boutMs: [30_000, 50_000] },
   "all-flapping": { strikesAll: true, bouts: 3, boutMs: [3_000, 35_000] },
   flapping: { strikesAll: false, bouts: 4, boutMs: [3_000, 35_000] },
+  blips: { strikesAll: false, isHarmless: true, bouts: 4, boutMs: [2_000, 5_000] },
 };
 
 /** Each fault in each pattern, by names such as hung-disk:owner. */
-const CASES = Object.fromEntries(
-  Object.entries(PARTIAL_FAULTS).flatMap(([name, fault]) =>
+const CASES = Object.fromEntries([
+  ...Object.entries(PARTIAL_FAULTS).flatMap(([name, fault]) =>
     Object.entries(PATTERNS).map(([suffix, pattern]) => [`${name}:${suffix}`, { fault, ...pattern }] as const),
   ),
-);
+  ["replica-uplinks", { ...PATTERNS.flapping, fault: loseOtherUplinks, isHarmless: true }] as const,
+]);
 
 export async function runUnfit(world: World, plan: Plan): Promise<void> {
   const random = stream("swarm");
-  const [name, { fault, strikesAll, bouts, boutMs }] = random.pick(select(CASES, plan.faults));
+  const [name, { fault, strikesAll, isHarmless, bouts, boutMs }] = random.pick(select(CASES, plan.faults));
   new SimulatedS3(world.history, world.network);
   const cluster = new Cluster(world, true);
   await startSite(world, cluster, 2);
@@ -63,12 +67,14 @@ export async function runUnfit(world: World, plan: Plan): Promise<void> {
     if (strikesAll && fault === PARTIAL_FAULTS["no-store"]) for (const writer of writers) writer.mayFailUntilMs = scheduler.nowMs + ms;
     for (const node of victims) fault({ world, cluster, node, ms });
     await runPhase(world, apps, "the rival contends", Promise.all([forbidErrors(world, lock.contend()), sleep(ms)]));
-    if (!strikesAll && ms > PAUSE_MAX_MS && victims[0].isServing) world.history.find("an unfit owner stays", victims[0].name);
+    if (!strikesAll && !isHarmless && ms > PAUSE_MAX_MS && victims[0].isServing)
+      world.history.find("an unfit owner stays", victims[0].name);
     await sleep(random.integer(...RESPITE_MS));
   }
   world.isEnding = true;
   await runPhase(world, apps, "applications finish", Promise.all([writing, forbidErrors(world, lock.finish())]));
   if (strikesAll) changes.checkAtMost(0, "an owner yields although no node is fit");
+  else if (isHarmless) changes.checkAtMost(0, "a healthy owner is deposed");
   else changes.checkAtMost(1, "a tenant is passed back and forth");
   await runPhase(world, apps, "verification", Promise.all([writers[0].verify(rival), writers[1].verify(holder), changes.checkSettled()]));
 }
