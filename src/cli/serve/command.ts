@@ -70,6 +70,12 @@ export function registerServe(program: Command): void {
       "--verify",
       "verify every record and chunk instead of serving, and exit with 1 on corruption; with --cluster, verify all running nodes",
     )
+    .addOption(
+      new Option(
+        "--repair",
+        "repair the databases of a stopped node instead of serving, list what is lost, and accept the rest",
+      ).conflicts(["verify", "restored", "rewriteMetadata"]),
+    )
     .action(async (options: ServeOptions) => {
       enterServingEnvironment(nodeOptions(options.chunkCacheDir?.length || 1));
       const { serve } = await import("./run.ts");

@@ -23,6 +23,7 @@ export interface ServeOptions extends ChunksOptions, FabricFlags {
   readonly logLevel: string;
   readonly logFile?: string;
   readonly verify?: boolean;
+  readonly repair?: boolean;
   readonly restored?: boolean;
   readonly rewriteMetadata?: boolean;
 }

@@ -22,6 +22,7 @@ import { raiseOpenFilesLimit } from "#ffi/libc/rlimit.ts";
 import { type ClusterFile, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { divideDescriptors } from "#node/datadir/descriptors.ts";
+import { repairDataDirectory } from "#node/maintenance/repair/repair.ts";
 import { type VerifyReport, verifyDataDirectory } from "#node/maintenance/verify.ts";
 import type { StorageNodeOptions } from "#node/node-storage.ts";
 import { spawnServer } from "#node/serving/child-servers/child-process.ts";
@@ -160,6 +161,10 @@ export async function serve(options: ServeOptions): Promise<void> {
   const fabrics = await fabricsOf(options, host, port);
   if (options.verify === true) {
     await verify(dataDir, options.cluster);
+    return;
+  }
+  if (options.repair === true) {
+    await repairDataDirectory(dataDir, (line) => void process.stdout.write(`${line}\n`));
     return;
   }
   const cluster = clusterOf(options, host);
