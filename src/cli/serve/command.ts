@@ -71,10 +71,9 @@ export function registerServe(program: Command): void {
       "verify every record and chunk instead of serving, and exit with 1 on corruption; with --cluster, verify all running nodes",
     )
     .addOption(
-      new Option(
-        "--repair",
-        "repair the databases of a stopped node instead of serving, list what is lost, and accept the rest",
-      ).conflicts(["verify", "restored", "rewriteMetadata"]),
+      new Option("--repair", "repair the databases of a stopped node instead of serving, list what is lost, and accept the rest").conflicts(
+        ["verify", "restored", "rewriteMetadata"],
+      ),
     )
     .action(async (options: ServeOptions) => {
       enterServingEnvironment(nodeOptions(options.chunkCacheDir?.length || 1));

@@ -1,4 +1,4 @@
-/** Implements `kiseki serve`: validates the options, and runs a storage node in the foreground or verifies its data. */
+/** Implements `kiseki serve`: validates the options, and runs a storage node in the foreground or verifies or repairs its data. */
 
 import { existsSync } from "node:fs";
 import { hostname } from "node:os";
@@ -62,8 +62,11 @@ function startFailure(error: unknown, { listen, dataDir }: Pick<ServeOptions, "l
   return failureOf(error).stack === undefined ? error : new CommandError(ExitStatus.failure, error.message, { cause: error });
 }
 
+function print(line: string): void {
+  process.stdout.write(`${line}\n`);
+}
+
 async function findCorruptions(dataDir: string, cluster: string | undefined): Promise<VerifyReport> {
-  const print = (line: string): void => void process.stdout.write(`${line}\n`);
   if (cluster === undefined) return await verifyDataDirectory(dataDir, print);
   const { verifyCluster } = await import("#node/recovery/backup/verify-cluster.ts");
   const { withEtcdErrors, fileOf } = await import("../shared/connect/cluster-file.ts");
@@ -83,6 +86,16 @@ async function verify(dataDir: string, cluster: string | undefined): Promise<voi
   );
   if (report.damages > 0)
     throw new CommandError(ExitStatus.failure, `${dataDir}: ${counted(report.damages, "corrupt item")}, listed above`);
+}
+
+/** It fails only if a database is still corrupt. Losses are accepted, which is what the operator has asked for. */
+async function repair(dataDir: string): Promise<void> {
+  process.umask(0o077);
+  const { databases, repaired, withLosses, failed } = await repairDataDirectory(dataDir, print).catch((error: unknown) => {
+    throw startFailure(error, { listen: "", dataDir });
+  });
+  print(`kiseki: ${counted(databases, "database")} checked, ${repaired} repaired, ${withLosses} with losses`);
+  if (failed > 0) throw new CommandError(ExitStatus.failure, `${dataDir}: ${counted(failed, "database")} not repaired, listed above`);
 }
 
 /** A start that cannot succeed must not leave a data directory with new cluster keys behind. */
@@ -164,7 +177,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     return;
   }
   if (options.repair === true) {
-    await repairDataDirectory(dataDir, (line) => void process.stdout.write(`${line}\n`));
+    await repair(dataDir);
     return;
   }
   const cluster = clusterOf(options, host);

@@ -12,20 +12,27 @@ CREATE TABLE IF NOT EXISTS offered_keys(tenant TEXT NOT NULL, mark TEXT NOT NULL
 CREATE TRIGGER IF NOT EXISTS shred_offered_keys AFTER INSERT ON shredded_tenants BEGIN DELETE FROM offered_keys WHERE tenant = NEW.tenant; END;
 `;
 
-/** Every method throws SQLite's errors. */
+/** Runs `work`, and translates its errors. */
+type Guard = <T>(work: () => T) => T;
+
+/** Every method throws NodeError. */
 export class OfferedKeys {
   readonly #db: Database;
+  readonly #guard: Guard;
 
-  constructor(db: Database) {
+  constructor(db: Database, guard: Guard) {
     this.#db = db;
+    this.#guard = guard;
   }
 
   /** The offer is durable when this returns. */
   add(tenant: string, mark: string, keys: readonly StoredKey[]): void {
     using insert = this.#db.prepare("INSERT OR IGNORE INTO offered_keys(tenant, mark, epoch, wrapped) VALUES(?, ?, ?, ?)");
-    this.#db.transaction(() => {
-      for (const { epoch, wrapped } of keys) insert.run(tenant, mark, epoch, wrapped);
-    })();
+    this.#guard(
+      this.#db.transaction(() => {
+        for (const { epoch, wrapped } of keys) insert.run(tenant, mark, epoch, wrapped);
+      }),
+    );
   }
 
   /** Returns an empty list for an unknown mark. */
@@ -33,12 +40,12 @@ export class OfferedKeys {
     using select = this.#db.prepare<StoredKey, [string, string]>(
       "SELECT epoch, wrapped FROM offered_keys WHERE tenant = ? AND mark = ? ORDER BY epoch",
     );
-    return select.all(tenant, mark);
+    return this.#guard(() => select.all(tenant, mark));
   }
 
   /** Deletes the offers that can no longer be committed, because the tenant has `count` keys in force. */
   deleteUpTo(tenant: string, count: number): void {
     const outdated = "SELECT mark FROM offered_keys WHERE tenant = ?1 GROUP BY mark HAVING COUNT(*) <= ?2";
-    this.#db.run(`DELETE FROM offered_keys WHERE tenant = ?1 AND mark IN (${outdated})`, [tenant, count]);
+    this.#guard(() => this.#db.run(`DELETE FROM offered_keys WHERE tenant = ?1 AND mark IN (${outdated})`, [tenant, count]));
   }
 }

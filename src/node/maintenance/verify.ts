@@ -1,7 +1,10 @@
 /** Checks every record and chunk of a stopped node's data directory for corruption. */
 
 import { existsSync } from "node:fs";
+import { GrantRecords } from "#common/pki/grant-records.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { diskRemedyOf, repairRemedy } from "#common/sqlite/database-failure.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
 import { pagesOfParts } from "#node/chunks/listing.ts";
@@ -11,6 +14,7 @@ import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { removeReplacedChunks } from "#node/datadir/replaced-chunks.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 
@@ -37,9 +41,15 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
   try {
     chunks = await openStoredChunks(directory);
     const report: VerifyReport = { namespaces: 0, chunks: 0, damages: 0, unreferenced: 0 };
+    using grants = new GrantRecords(directory.pki);
+    const corruptGrants = grants.findCorruption();
+    if (corruptGrants !== null) {
+      report.damages++;
+      onCorruption(corruptGrants);
+    }
     using ledgers = new OwnLedger(directory.chunkNames, database);
     for (const tenant of (await openTenants(directory, engine, database, { chunks, ledgers })).values()) {
-      await verifyTenant(tenant, report, (line) => {
+      await verifyTenant(tenant, dataDir, report, (line) => {
         report.damages++;
         onCorruption(`tenant ${tenant.name}: ${line}`);
       });
@@ -52,11 +62,19 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
   }
 }
 
-async function verifyTenant(tenant: Tenant, report: VerifyReport, onCorruption: (line: string) => void): Promise<void> {
+async function verifyTenant(tenant: Tenant, dataDir: string, report: VerifyReport, onCorruption: (line: string) => void): Promise<void> {
   using referred = new ChunkIdSet();
   for (const { name, shard } of await tenant.shards()) {
     report.namespaces++;
-    for await (const line of shard.verify((id) => referred.add(id))) onCorruption(`namespace ${name}: ${line}`);
+    try {
+      for await (const line of shard.verify((id) => referred.add(id))) onCorruption(`namespace ${name}: ${line}`);
+    } catch (error) {
+      const { message, code } = toNodeError(error);
+      const cause = error instanceof NodeError ? error.cause : error;
+      const remedy = message.includes("--repair") ? "" : `; ${diskRemedyOf(cause) ?? repairRemedy(dataDir)}`;
+      if (code === "no_space") throw error;
+      onCorruption(`namespace ${name}: ${message}${remedy}`);
+    }
   }
   if (tenant.isUnmigrated) removeReplacedChunks(referred);
   for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {

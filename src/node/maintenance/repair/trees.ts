@@ -1,0 +1,153 @@
+/**
+ * Finds the pages of each table and index in a corrupt database.
+ *
+ * The pointers of a bad page are not followed, because they may lead to pages that have been freed or reused since. Pages that no tree
+ * reaches, and that are not free, are assigned by the types of their columns instead.
+ */
+import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
+import { type BtreePage, type Cell, readBtreePage, type Value } from "./btree-page.ts";
+import type { PageFile } from "./page-file.ts";
+
+/** The look of a tree's rows. */
+export interface Shape {
+  readonly hasRowids: boolean;
+  /** It matches a letter for each column: n for null, i for an integer, t for text and b for a blob. */
+  readonly columns: RegExp;
+  /** It tells trees with the same columns apart, by the first of them. */
+  readonly fitsFirst?: (value: Uint8Array) => boolean;
+}
+
+export interface Row extends Cell {
+  readonly page: number;
+  /** The row may be outdated, deleted or changed. */
+  readonly isSuspect: boolean;
+}
+
+/** Offsets in the file's header (sqlite.org/fileformat.html, 1.3). */
+const FREELIST_AT = 32;
+const LARGEST_ROOT_AT = 52;
+/** A pointer map has an entry for each of the pages that follow it (section 1.8). */
+const MAP_ENTRY_BYTES = 5;
+const MAP_SPAN_PAGES = Math.floor(PAGE_BYTES / MAP_ENTRY_BYTES) + 1;
+const MAP_ROOT = 1;
+const MAP_BTREE = 5;
+
+function letterOf(value: Value): string {
+  if (typeof value === "number") return Number.isSafeInteger(value) ? "i" : "?";
+  return value === null ? "n" : typeof value === "string" ? "t" : "b";
+}
+
+function fits({ columns, fitsFirst }: Shape, cell: Cell | null): cell is Cell {
+  return cell !== null && columns.test(cell.values.map(letterOf).join("")) && fitsFirst?.(cell.values[0] as Uint8Array) !== false;
+}
+
+function hasRowOf(shape: Shape, page: BtreePage): boolean {
+  return page.hasRowids === shape.hasRowids && page.cells().some((cell) => fits(shape, cell));
+}
+
+export class Tree {
+  /** No row can be missing or suspect. It is final once all rows were read. */
+  isWhole = true;
+  readonly #file: PageFile;
+  readonly #shape: Shape;
+  readonly #trusted: number[] = [];
+  readonly #suspect: number[] = [];
+
+  constructor(file: PageFile, shape: Shape) {
+    this.#file = file;
+    this.#shape = shape;
+  }
+
+  /** Adds the page if it has rows of this tree's shape. */
+  adopt(page: number, content: BtreePage, isSuspect: boolean): boolean {
+    if (!hasRowOf(this.#shape, content)) return false;
+    (isSuspect ? this.#suspect : this.#trusted).push(page);
+    this.isWhole = false;
+    return true;
+  }
+
+  /** Adds the pages below `root`, and marks them in `claimed`. With `isSound`, even the pointers of bad pages are right. */
+  walk(root: number, claimed: Uint8Array, isSound: boolean): void {
+    const pending = [root];
+    for (let page = pending.pop(); page !== undefined; page = pending.pop()) {
+      const content = claimed[page] === 0 ? readBtreePage(this.#file, page) : null;
+      const isOwn = content?.hasRowids === this.#shape.hasRowids && (content.cells().next().done || hasRowOf(this.#shape, content));
+      const isBad = this.#file.bad.has(page);
+      if (isBad || !isOwn) this.isWhole = false;
+      if (isBad || isOwn) claimed[page] = 1;
+      if (!isOwn) continue;
+      (isBad ? this.#suspect : this.#trusted).push(page);
+      if (isSound || !isBad) for (const child of content.children.toReversed()) pending.push(child);
+    }
+  }
+
+  /** Yields the suspect rows last. With `only`, it reads just those pages. @throws system errors */
+  *rows(only?: ReadonlySet<number>): Generator<Row> {
+    for (const pages of [this.#trusted, this.#suspect]) {
+      for (const page of pages) {
+        if (only?.has(page) === false) continue;
+        for (const cell of readBtreePage(this.#file, page)?.cells() ?? []) {
+          if (fits(this.#shape, cell)) yield { rowid: cell.rowid, values: cell.values, page, isSuspect: pages === this.#suspect };
+          else this.isWhole = false;
+        }
+      }
+    }
+  }
+}
+
+/** Marks the free pages in `claimed`, which still have deleted rows. Returns whether it has found all. */
+function claimFreelist(file: PageFile, claimed: Uint8Array): boolean {
+  if (file.bad.has(1)) return false;
+  for (let trunk = file.read(1).readUInt32BE(FREELIST_AT); trunk !== 0; ) {
+    if (claimed[trunk] !== 0 || file.bad.has(trunk)) return false;
+    claimed[trunk] = 1;
+    const content = file.read(trunk);
+    const end = 8 + 4 * content.readUInt32BE(4);
+    if (end > PAGE_BYTES) return false;
+    for (let at = 8; at < end; at += 4) claimed[content.readUInt32BE(at)] = 1;
+    trunk = content.readUInt32BE(0);
+  }
+  return true;
+}
+
+/** Whether the pointer map lists a page as part of a tree, or null if that map is bad. */
+function isMapped(file: PageFile, page: number): boolean | null {
+  const map = page - ((page - 2) % MAP_SPAN_PAGES);
+  if (map === page) return false;
+  if (file.bad.has(map)) return null;
+  const type = file.read(map).readUInt8((page - map - 1) * MAP_ENTRY_BYTES);
+  return type === 0 ? null : type === MAP_ROOT || type === MAP_BTREE;
+}
+
+export interface FoundTrees<Name extends string> {
+  readonly trees: Record<Name, Tree>;
+  /** The tables and indexes that the schema still names. */
+  readonly named: ReadonlySet<string>;
+  readonly isSchemaWhole: boolean;
+}
+
+/** `shapes` should have every tree of the database. A page that fits several goes to the first. @throws system errors */
+export function findTrees<Name extends string>(file: PageFile, shapes: Record<Name, Shape>, isSound: boolean): FoundTrees<Name> {
+  const claimed = new Uint8Array(file.pages + 1);
+  const schema = new Tree(file, { hasRowids: true, columns: /^ttti[tn]$/ });
+  const trees = new Map(Object.entries<Shape>(shapes).map(([name, shape]) => [name, new Tree(file, shape)]));
+  // The schema's pages are never freed, so even an outdated pointer to one is right.
+  schema.walk(1, claimed, true);
+  const roots = new Map(schema.rows().map(({ values }) => [values[1] as string, values[3] as number]));
+  for (const [name, tree] of trees) {
+    const root = roots.get(name);
+    if (root !== undefined) tree.walk(root, claimed, isSound);
+    else tree.isWhole = schema.isWhole;
+  }
+  if (!isSound) {
+    const knowsFreePages = claimFreelist(file, claimed);
+    const hasMap = file.read(1).readUInt32BE(LARGEST_ROOT_AT) !== 0;
+    for (let page = 2; page <= file.pages; page++) {
+      const content = claimed[page] === 0 ? readBtreePage(file, page) : null;
+      if (content === null) continue;
+      const isUsed = (hasMap ? isMapped(file, page) : null) ?? (knowsFreePages ? true : null);
+      if (isUsed !== false) trees.values().some((tree) => tree.adopt(page, content, isUsed === null || file.bad.has(page)));
+    }
+  }
+  return { trees: Object.fromEntries(trees) as Record<Name, Tree>, named: new Set(roots.keys()), isSchemaWhole: schema.isWhole };
+}
