@@ -150,7 +150,9 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     instructions: { "a Ceph pool and a bucket": "start_ceph && start_s3" },
     longFrom: "a Ceph pool and a bucket",
   },
-  "docs/operate/OPERATIONS.md": { instructions: { "For all tenants of a single node, stop it": "stop_node" } },
+  "docs/operate/OPERATIONS.md": {
+    instructions: { "To repair, stop the node": "stop_node", "For all tenants of a single node, stop it": "stop_node" },
+  },
   "docs/operate/PROJECTS.md": {
     instructions: { "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice" },
     commands: {

@@ -3,8 +3,13 @@ import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { makeShard } from "#node/metadata/sqlite/create-shard.ts";
+import { newMark } from "#node/metadata/tables/journal-mark.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { Chance } from "#test/random/settings.ts";
+import { inject, pagesByKind } from "./repair/testing/faults.ts";
 import { verifyDataDirectory } from "./verify.ts";
 
 const id = (n: number) => new Uint8Array(32).fill(n);
@@ -37,5 +42,19 @@ test("verify accepts intact data, and reports corrupt, missing and unreferenced 
     `tenant acme: chunk ${id(2).toHex()} is missing, but a record refers to it`,
   ]);
   await expect(verifyDataDirectory(join(directory, "none"), () => {})).rejects.toThrow("not a storage node's data directory");
+  rmSync(directory, { recursive: true });
+});
+
+test("[CHECK-3] verify reports a namespace with a bad page, and one that does not open, and goes on", async () => {
+  const directory = mkdtempSync(join(tmpdir(), "kiseki-verify-"));
+  const shardOf = (name: string): string => join(directory, "tenants/acme/namespaces", name, "shard.db");
+  new NodeDatabase(join(directory, "node.db")).close();
+  for (const name of ["a", "b", "c"]) await makeShard(shardOf(name), newMark());
+  inject(shardOf("a"), "zero", pagesByKind(shardOf("a")).get("counters leaf")?.[0] ?? 0, new Chance(1));
+  inject(shardOf("b"), "zero", 1, new Chance(1));
+  const lines: string[] = [];
+  expect(await verifyDataDirectory(directory, (line) => lines.push(line))).toMatchObject({ namespaces: 3 });
+  const withRemedy = lines.filter((line) => line.includes("kiseki serve --repair"));
+  expect(withRemedy.map((line) => line.split(": ")[1])).toEqual(["namespace a", "namespace b"]);
   rmSync(directory, { recursive: true });
 });

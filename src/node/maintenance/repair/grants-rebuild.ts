@@ -27,6 +27,6 @@ export function rebuildGrants(file: PageFile, isSound: boolean, isMember: boolea
   if (isMember || grants.isWhole) return losses;
   const pki = dirname(file.path);
   replaceFileSync(join(pki, GRANTS_LOST_FILE), `${new Date().toISOString()}\n`);
-  losses.notes.push(lostGrantsWarning(pki));
+  losses.notes.push(lostGrantsWarning(pki) as string);
   return losses;
 }

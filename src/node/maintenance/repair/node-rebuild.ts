@@ -56,10 +56,11 @@ function noteKeys(directory: DataDirectory, keys: readonly Row[], shredded: Read
   const gone = served.filter((name) => !found.has(name));
   if (gone.length > 0 && found.size === 0) throw new Unrepairable(`the data keys of tenant ${listed(gone)} are gone`);
   const suspect = new Set(keys.filter(({ isSuspect }) => isSuspect).map(tenantOf));
-  if (gone.length > 0) notes.push(`the data keys of tenant ${listed(gone)} are gone; only a backup has them`);
+  if (gone.length > 0)
+    notes.push(`the data keys of tenant ${listed(gone)} are gone; restore them from a backup before a client of it connects`);
   if (suspect.size > 0)
     notes.push(`the data keys of tenant ${listed(suspect)} lay on a bad page; if kiseki fsck cannot read its files, a backup has the keys`);
-  if (found.size > suspect.size) notes.push("the first or last data keys of any other tenant may be lost; a backup has them");
+  if (found.size > suspect.size || found.size === 0) notes.push("any other tenant may lack some of its data keys; a backup has them");
 }
 
 /**

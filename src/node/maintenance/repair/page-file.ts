@@ -1,6 +1,6 @@
 /** A closed database's file as numbered pages, whatever state it is in. */
 import { constants, Database } from "bun:sqlite";
-import { closeSync, fdatasyncSync, openSync, readSync, writeSync } from "node:fs";
+import { closeSync, fdatasyncSync, fstatSync, openSync, readSync, writeSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { codeOf } from "#common/code-of.ts";
 import { hasSums, pagesOf } from "#common/sqlite/database-files.ts";
@@ -77,7 +77,8 @@ export class PageFile implements Disposable {
       using check = db.prepare<{ integrity_check: string }, []>("PRAGMA integrity_check(1)");
       return check.get()?.integrity_check;
     });
-    return verdict === "ok";
+    // SQLite takes a file without a whole page for a new database.
+    return verdict === "ok" && fstatSync(this.#fd).size >= PAGE_BYTES;
   }
 
   [Symbol.dispose](): void {

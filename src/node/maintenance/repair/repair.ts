@@ -42,6 +42,8 @@ export interface RepairReport {
 /** How one kind of database is checked and rebuilt. */
 interface Kind {
   readonly hasKeys?: boolean;
+  /** The database is created as an empty file, which a crash can leave behind. */
+  readonly mayBeEmpty?: boolean;
   /** The remedy if the database cannot be repaired. */
   readonly remedy: string;
   /** A line that follows any losses. */
@@ -89,6 +91,7 @@ class Repair {
 
   async #checkOrRebuild(path: string, kind: Kind, say: (line: string) => void): Promise<Losses> {
     using file = new PageFile(path);
+    if (kind.mayBeEmpty === true && file.pages === 0 && file.bad.size === 0) return new Losses();
     if (file.bad.size > 0) say(describeBadPages([...file.bad]));
     const isCorrected = file.correctFlippedBit();
     if (isCorrected) say("repaired: one flipped bit was corrected");
@@ -117,7 +120,6 @@ class Repair {
     const kind: Kind = {
       hasKeys: true,
       remedy: this.#isMember ? MEMBER_REMEDY : "restore the node from a backup, which has the keys",
-      check: (file) => (file.pages === 0 ? null : new Losses()),
       rebuild: (file, isSound, successor) => rebuildNodeDatabase(file, directory, isSound, successor),
     };
     await this.#repair(path, kind, () => {
@@ -151,6 +153,7 @@ class Repair {
     const path = join(this.#directory.pki, GRANTS_DATABASE);
     if (!existsSync(path)) return;
     const kind: Kind = {
+      mayBeEmpty: true,
       remedy: "delete the file and its journal, and run kiseki tenant revoke --all for each tenant",
       rebuild: (file, isSound, successor) => {
         if (existsSync(`${path}-journal`)) throw new Unrepairable("a transaction cannot be rolled back");
@@ -168,6 +171,7 @@ class Repair {
   async repairLedger(): Promise<void> {
     if (!existsSync(this.#directory.chunkNames)) return;
     await this.#repair(this.#directory.chunkNames, {
+      mayBeEmpty: true,
       remedy: LEDGER_REMEDY,
       rebuild: () => {
         throw new Unrepairable("it can only be rebuilt from the object store");

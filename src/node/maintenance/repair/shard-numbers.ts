@@ -51,8 +51,7 @@ function replayStart({ previous }: JournalFacts, applied: number): number {
 
 function highestInode(db: Database): number {
   using last = db.prepare<{ key: Uint8Array }, [Uint8Array]>("SELECT key FROM records WHERE key < ? ORDER BY key DESC LIMIT 1");
-  const inode = inodeOfKey(last.get(Uint8Array.of(KEY_KIND_DENTRY))?.key ?? new Uint8Array());
-  return inode <= INO_MAX ? inode : 0;
+  return inodeOfKey(last.get(Uint8Array.of(KEY_KIND_DENTRY))?.key ?? new Uint8Array());
 }
 
 /**
@@ -69,9 +68,11 @@ export function restoreNumbers(db: Database, old: Tree, path: string, newestSeq:
   db.run("DELETE FROM meta WHERE name = ?", [MARK_NAME]);
   for (const { values } of old.rows()) if (typeof values[1] === "number") sql.setMeta.run(values[0] as string, values[1]);
   if (old.isWhole && stored("lastSeq") >= newestSeq) return;
+  // A number beyond the limit is corrupt.
+  const inosUsed = [stored("inoReserved"), highestInode(db) + 1].reduce((max, ino) => (ino > max && ino <= INO_MAX ? ino : max), 0);
   if (isMember) {
     sql.setMeta.run("lastSeq", Math.max(stored("lastSeq"), newestSeq));
-    sql.setMeta.run("inoReserved", Math.max(stored("inoReserved"), highestInode(db) + 1));
+    sql.setMeta.run("inoReserved", inosUsed);
     return;
   }
   const journal = readJournal(path);
@@ -80,7 +81,7 @@ export function restoreNumbers(db: Database, old: Tree, path: string, newestSeq:
   const lastSeq = replayStart(journal, Math.max(newestSeq, isLastPlausible ? last : 0));
   sql.setMeta.run("lastSeq", lastSeq);
   sql.setMeta.run("seqReserved", Math.max(stored("seqReserved"), lastSeq) + SKIPPED_SEQS);
-  sql.setMeta.run("inoReserved", Math.max(stored("inoReserved"), highestInode(db)) + SKIPPED_INOS);
+  sql.setMeta.run("inoReserved", inosUsed + SKIPPED_INOS);
   if (journal.mark !== undefined) sql.setMeta.run(MARK_NAME, markNumber(journal.mark));
   if (journal.key !== undefined) storeJournalKey(sql, journal.key);
 }

@@ -153,9 +153,9 @@ function noteUnknownLosses(db: Database, trees: Trees, records: RecordSalvage, l
 
 /** Creates the closed database `successor`. `isSound`: see PageFile.hasSoundStructure. @throws Unrepairable; SQLite and system errors */
 export function rebuildShard(file: PageFile, isSound: boolean, isMember: boolean, successor: string): Losses {
-  const { trees, named, isSchemaWhole } = findTrees(file, SHAPES, isSound);
+  const { trees, named, needsNoSchema } = findTrees(file, SHAPES, isSound);
   const hasHistory = named.has("history") || trees.meta.rows().some(({ values }) => values[0] === "snapshotId");
-  if (![...REQUIRED_TABLES, ...(hasHistory ? HISTORY_TABLES : [])].every((table) => named.has(table)))
+  if (!needsNoSchema && ![...REQUIRED_TABLES, ...(hasHistory ? HISTORY_TABLES : [])].every((table) => named.has(table)))
     throw new Unrepairable(file.pages === 0 ? "the file is empty" : "its schema is lost");
   const losses = new Losses();
   writeFileSync(successor, emptyShardFile({}), { mode: 0o600 });
@@ -166,7 +166,6 @@ export function rebuildShard(file: PageFile, isSound: boolean, isMember: boolean
     if (hasHistory) {
       createHistoryTables(db);
       db.run("UPDATE kept_rows SET uncounted = ?", [Number.MAX_SAFE_INTEGER]);
-      trees.holds.isWhole ||= !named.has("holds") && (isSchemaWhole || isSound);
       copySnapshots(db, trees, losses);
       // One purge of the whole history stands in for those that were running.
       db.run("INSERT INTO purges VALUES(0, ?, 0, 0, 0)", [Number.MAX_SAFE_INTEGER]);

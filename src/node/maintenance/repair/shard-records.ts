@@ -134,6 +134,8 @@ export class RecordSalvage {
       return;
     }
     if (!mayBeUnlisted && db.query("SELECT 1 FROM unmatched WHERE key = ? AND died = ?").get(record.key, record.died) === null) return;
+    // The history proves that this version was replaced.
+    if (this.#table === "records" && (this.#lastDeath?.get(record.key)?.died ?? 0) > record.version) return;
     const other = this.#find.get(record.key, record.died);
     if (other !== null && other.version >= record.version) return;
     if (other !== null) db.run(`DELETE FROM ${this.#table} WHERE rowid = ?`, [other.row]);

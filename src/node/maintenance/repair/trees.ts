@@ -23,9 +23,8 @@ export interface Row extends Cell {
   readonly isSuspect: boolean;
 }
 
-/** Offsets in the file's header (sqlite.org/fileformat.html, 1.3). */
+/** An offset in the file's header (sqlite.org/fileformat.html, 1.3). */
 const FREELIST_AT = 32;
-const LARGEST_ROOT_AT = 52;
 /** A pointer map has an entry for each of the pages that follow it (section 1.8). */
 const MAP_ENTRY_BYTES = 5;
 const MAP_SPAN_PAGES = Math.floor(PAGE_BYTES / MAP_ENTRY_BYTES) + 1;
@@ -62,7 +61,6 @@ export class Tree {
   adopt(page: number, content: BtreePage, isSuspect: boolean): boolean {
     if (!hasRowOf(this.#shape, content)) return false;
     (isSuspect ? this.#suspect : this.#trusted).push(page);
-    this.isWhole = false;
     return true;
   }
 
@@ -119,11 +117,31 @@ function isMapped(file: PageFile, page: number): boolean | null {
   return type === 0 ? null : type === MAP_ROOT || type === MAP_BTREE;
 }
 
+/** Page 2 is the first pointer map, whose first entry is a root. In a database from before release 0.6.0 it is a root itself. */
+function hasPointerMap(file: PageFile): boolean {
+  return file.read(2).readUInt8(0) === MAP_ROOT;
+}
+
+/** Gives each page that is neither claimed nor free to the first tree that it fits. `seeking` are the trees that may lack pages. */
+function adoptOrphans(file: PageFile, claimed: Uint8Array, trees: readonly Tree[], seeking: ReadonlySet<Tree>): void {
+  const knowsFreePages = claimFreelist(file, claimed);
+  const hasMap = hasPointerMap(file);
+  // A fault that is older than the sums may have cut pages off any tree.
+  const candidates = file.bad.size === 0 ? trees : [...seeking];
+  for (let page = 2; page <= file.pages; page++) {
+    const content = claimed[page] === 0 ? readBtreePage(file, page) : null;
+    if (content === null) continue;
+    const isUsed = (hasMap ? isMapped(file, page) : null) ?? (knowsFreePages ? true : null);
+    if (isUsed !== false) candidates.some((tree) => tree.adopt(page, content, isUsed === null || file.bad.has(page) || !seeking.has(tree)));
+  }
+}
+
 export interface FoundTrees<Name extends string> {
   readonly trees: Record<Name, Tree>;
   /** The tables and indexes that the schema still names. */
   readonly named: ReadonlySet<string>;
-  readonly isSchemaWhole: boolean;
+  /** Only the schema is corrupt, and the pointer maps list the pages of all trees. */
+  readonly needsNoSchema: boolean;
 }
 
 /** `shapes` should have every tree of the database. A page that fits several goes to the first. @throws system errors */
@@ -133,21 +151,15 @@ export function findTrees<Name extends string>(file: PageFile, shapes: Record<Na
   const trees = new Map(Object.entries<Shape>(shapes).map(([name, shape]) => [name, new Tree(file, shape)]));
   // The schema's pages are never freed, so even an outdated pointer to one is right.
   schema.walk(1, claimed, true);
+  const needsNoSchema = file.bad.size > 0 && file.bad.values().every((page) => claimed[page] === 1) && hasPointerMap(file);
   const roots = new Map(schema.rows().map(({ values }) => [values[1] as string, values[3] as number]));
+  const seeking = new Set<Tree>();
   for (const [name, tree] of trees) {
     const root = roots.get(name);
     if (root !== undefined) tree.walk(root, claimed, isSound);
-    else tree.isWhole = schema.isWhole;
+    else tree.isWhole = schema.isWhole || isSound || needsNoSchema;
+    if (!tree.isWhole || (root === undefined && !schema.isWhole)) seeking.add(tree);
   }
-  if (!isSound) {
-    const knowsFreePages = claimFreelist(file, claimed);
-    const hasMap = file.read(1).readUInt32BE(LARGEST_ROOT_AT) !== 0;
-    for (let page = 2; page <= file.pages; page++) {
-      const content = claimed[page] === 0 ? readBtreePage(file, page) : null;
-      if (content === null) continue;
-      const isUsed = (hasMap ? isMapped(file, page) : null) ?? (knowsFreePages ? true : null);
-      if (isUsed !== false) trees.values().some((tree) => tree.adopt(page, content, isUsed === null || file.bad.has(page)));
-    }
-  }
-  return { trees: Object.fromEntries(trees) as Record<Name, Tree>, named: new Set(roots.keys()), isSchemaWhole: schema.isWhole };
+  if (!isSound) adoptOrphans(file, claimed, [...trees.values()], seeking);
+  return { trees: Object.fromEntries(trees) as Record<Name, Tree>, named: new Set(roots.keys()), needsNoSchema };
 }
