@@ -20,14 +20,14 @@ test("[CHECK-3, TRUST-8, TRUST-10] after a repair, only the files of the lost pa
   mkdirSync(directory);
   for (let i = 0; i < FILES; i++) writeFileSync(join(directory, String(i)), contentOf(String(i)));
   const inodes = new Map(readdirSync(directory).map((name) => [name, statSync(join(directory, name)).ino]));
-  await runOk([KISEKI, "flush", mount.path]);
+  await runOk(KISEKI, ["flush", mount.path]);
   await node.stop();
   declareFault();
   const kinds = pagesByKind(shardFile(node));
   const leaves = kinds.get("records leaf") ?? [];
   for (const page of [leaves[leaves.length >> 1], kinds.get("meta leaf")?.[0]])
     inject(shardFile(node), "zero", page ?? 0, new Chance(SEED));
-  const serve = (flag: string): ReturnType<typeof run> => run([KISEKI, "serve", flag, "--data-dir", node.dataDir]);
+  const serve = (flag: string): ReturnType<typeof run> => run(KISEKI, ["serve", flag, "--data-dir", node.dataDir]);
   expect(await serve("--verify")).toMatchObject({ status: 1, stdout: expect.stringContaining("kiseki serve --repair") });
 
   const repaired = await serve("--repair");
@@ -35,8 +35,8 @@ test("[CHECK-3, TRUST-8, TRUST-10] after a repair, only the files of the lost pa
   const lost = /: lost: \d+ records, of inode (.*)/.exec(repaired.stdout)?.[1]?.split(", ").map(Number);
   await node.restart();
   // The mount reconnects, and drops its caches.
-  await runOk(["sh", "-c", `touch ${mount.path}/new && sync ${mount.path}/new`]);
-  await run([KISEKI, "gc", "--data-dir", node.dataDir]);
+  await runOk("sh", ["-c", `touch ${mount.path}/new && sync ${mount.path}/new`]);
+  await run(KISEKI, ["gc", "--data-dir", node.dataDir]);
   const names = readdirSync(directory);
   expect(names).toHaveLength(FILES);
   const failing = names.filter((name) => {
@@ -50,12 +50,12 @@ test("[CHECK-3, TRUST-8, TRUST-10] after a repair, only the files of the lost pa
     }
   });
   expect(failing.length).toBeWithin(1, FILES / 4);
-  for (const name of failing) await runOk(["rm", join(directory, name)]);
-  const fsck = [KISEKI, "fsck", mount.path, "--data", "--credentials", await node.credentials("t")];
-  await run([...fsck, "--repair"]);
-  expect(await run(fsck)).toMatchObject({ status: 0 });
+  for (const name of failing) await runOk("rm", [join(directory, name)]);
+  const fsck = ["fsck", mount.path, "--data", "--credentials", await node.credentials("t")];
+  await run(KISEKI, [...fsck, "--repair"]);
+  expect(await run(KISEKI, fsck)).toMatchObject({ status: 0 });
   rmSync(directory, { recursive: true });
-  await runOk([KISEKI, "flush", mount.path]);
+  await runOk(KISEKI, ["flush", mount.path]);
   await node.stop();
   expect(await serve("--verify")).toMatchObject({ status: 0 });
   await node.restart();
