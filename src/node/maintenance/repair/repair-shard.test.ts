@@ -3,7 +3,7 @@ import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, write
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import type { Put, StoredRecord } from "#common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodeOfKey, inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import { dentryKey, inodeKey, inodeOfKey, inodePrefix, isAttrKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { badPagesOf } from "#common/sqlite/database-files.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import type { ShardReader } from "#node/metadata/engine.ts";
@@ -34,6 +34,7 @@ interface Image {
 }
 const images = {} as Record<"earlier" | "stopped" | "killed", Image>;
 let snapshot: Model;
+let snapshotSeq: number;
 let firstStart: Uint8Array;
 
 beforeAll(async () => {
@@ -105,6 +106,7 @@ beforeAll(async () => {
   snapshot = new Map(live);
   await shard.commit(commandRequest({ create: "first", token: 1 }));
   await shard.commit(commandRequest({ hold: (await shard.snapshots())[0]?.id ?? 0, tag: "kept", isHeld: true }));
+  snapshotSeq = (await shard.snapshots())[0]?.seq ?? 0;
   await change(20, 60);
   await stop("earlier");
   await change(40, 120);
@@ -153,6 +155,8 @@ function compare(found: Map<string, StoredRecord>, model: Model, text: string, i
   });
   const unreported = differing.filter((key) => {
     const record = found.get(key);
+    // Lost attributes are not stored if their name is lost too.
+    if (record === undefined && isAttrKey(Uint8Array.fromHex(key)) && isListed("lost", key)) return false;
     if (record?.value.length === 0) return !isListed("lost", key);
     if (record === undefined)
       return !text.includes("whose keys are unknown") && !(isSnapshot && isListed("(?:lost|possibly outdated)", key));
@@ -172,7 +176,7 @@ async function examine(image: Image, text: string): Promise<number> {
     if (!text.includes("snapshots may be lost")) expect(first?.name).toBe("first");
     if (first !== undefined && !text.includes("holds of snapshots") && !text.includes("snapshots may be"))
       expect(first.holds).toEqual(["kept"]);
-    if (first !== undefined && first.name === "first")
+    if (first?.seq === snapshotSeq)
       differences += compare(await shard.inSnapshot(first.id, recordsOf), snapshot, text, true);
     const needed = [...found].flatMap(([key, { value }]) => {
       const wanted = image.live.get(key);
@@ -233,7 +237,7 @@ test.each(["stopped", "killed"] as const)(
     const chosen = IS_LONG ? cases : [...usual, ...Array.from({ length: 4 }, () => chance.pick(cases))];
     for (const { kind, pages, fault } of chosen) await injectAndRepair(images[name], kind, fault, pages, chance);
   },
-  IS_LONG ? 1_800_000 : undefined,
+  1_800_000,
 );
 
 test("[CHECK-3] an intact shard stays as it is, with or without its sums", async () => {

@@ -9,7 +9,7 @@ import { messageOf } from "#common/message-of.ts";
 import { GRANTS_DATABASE, GrantRecords } from "#common/pki/grant-records.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import { diskRemedyOf } from "#common/sqlite/database-failure.ts";
+import { databaseFailure, diskRemedyOf } from "#common/sqlite/database-failure.ts";
 import { describeBadPages } from "#common/sqlite/database-files.ts";
 import { LEDGER_REMEDY } from "#node/chunks/fence/own-ledger.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -54,6 +54,7 @@ interface Kind {
   readonly rebuild: (file: PageFile, isSound: boolean, successor: string) => Losses;
 }
 
+const NODE_REMEDY = "restore the node from a backup, which has the keys";
 const MEMBER_REMEDY = "start the node with an empty data directory if another replica is intact, or else restore a backup";
 const MEMBER_WARNING =
   "warning: the cluster cannot tell this copy from an intact one; if another replica is intact, delete this file's directory before you start the node";
@@ -119,7 +120,7 @@ class Repair {
     const old = held.adopt(openSync(path, "r"), closeSync);
     const kind: Kind = {
       hasKeys: true,
-      remedy: this.#isMember ? MEMBER_REMEDY : "restore the node from a backup, which has the keys",
+      remedy: this.#isMember ? MEMBER_REMEDY : NODE_REMEDY,
       rebuild: (file, isSound, successor) => rebuildNodeDatabase(file, directory, isSound, successor),
     };
     await this.#repair(path, kind, () => {
@@ -184,7 +185,8 @@ function lockOut(path: string): ShardLock {
   try {
     return new ShardLock(path);
   } catch (error) {
-    throw error instanceof NodeError ? new Error(`${path}: in use by another kiseki serve; stop the node first`, { cause: error }) : error;
+    if (error instanceof NodeError) throw new Error(`${path}: in use by another kiseki serve; stop the node first`, { cause: error });
+    throw databaseFailure(path, error, NODE_REMEDY);
   }
 }
 

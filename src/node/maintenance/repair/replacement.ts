@@ -1,5 +1,5 @@
 /** Builds a database's successor beside it, and puts it in its place. */
-import { existsSync, renameSync } from "node:fs";
+import { existsSync, renameSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import { syncPath } from "#common/process/replace-file.ts";
 import { badPagesOf, removeDatabase } from "#common/sqlite/database-files.ts";
@@ -15,6 +15,7 @@ export function settleReplacement(path: string, hasKeys: boolean): void {
   const successor = successorOf(path);
   if (existsSync(successor)) {
     if (hasKeys) overwriteFile(successor);
+    rmSync(`${successor}-wal`, { force: true });
     removeDatabase(successor);
   } else if (existsSync(sumsPath(successor))) {
     renameSync(sumsPath(successor), sumsPath(path));

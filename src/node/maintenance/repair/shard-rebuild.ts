@@ -179,6 +179,7 @@ export function rebuildShard(file: PageFile, isSound: boolean, isMember: boolean
     if (!isMember) markAppendedLost(db, file.path, records);
     if (!isSound) noteUnknownLosses(db, trees, records, losses);
     copyDrops(db, trees, hasHistory, losses);
+    records.forgetUnreachable();
     copyCounters(db, trees, losses);
     const isHalfReleased = [trees.drops, trees.purges].some((tree) => tree.rows().some(({ values }) => values.at(-1) !== 0));
     countReferences(db, trees.chunk_refs, isHalfReleased, hasHistory, losses);

@@ -3,7 +3,8 @@
  * So the index tells which of a bad page's rows are current, and names the rows that are gone.
  */
 import type { Database, Statement } from "bun:sqlite";
-import { inodeOfKey, isFileRecordKey } from "#common/protocol/model/record-keys.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { inodeKey, inodeOfKey, isAttrKey, isFileRecordKey } from "#common/protocol/model/record-keys.ts";
 import { KEPT_COUNTERS_MIN_BYTES } from "#node/metadata/history/history.ts";
 import { recordCrc } from "#node/metadata/tables/database.ts";
 import type { Losses } from "./losses.ts";
@@ -61,6 +62,8 @@ export class RecordSalvage {
   readonly #db: Database;
   readonly #table: "records" | "history";
   readonly #losses: Losses;
+  /** The inodes whose attributes are lost. */
+  readonly #lostInodes = new Set<number>();
   readonly #find: Statement<{ row: number; version: number }, [Place["key"], number]>;
   readonly #insert: Statement;
   readonly #lastDeath: Statement<{ died: number | null }, [Place["key"]]> | null;
@@ -154,5 +157,20 @@ export class RecordSalvage {
       typeof key === "number" ? { crc: 0, value: NO_COUNTERS } : { crc: ~recordCrc(key, version, link, NO_VALUE) >>> 0, value: NO_VALUE };
     this.#store(null, { key, died, version, link, chunks, ...content });
     this.#losses[this.#table === "records" ? "lost" : "lostInSnapshots"].add(inodeOf(remains));
+    if (typeof key !== "number" && isAttrKey(key)) this.#lostInodes.add(inodeOfKey(key));
+  }
+
+  /**
+   * Deletes the lost attributes that no name leads to, because nobody could ever remove them. The inode's other records are then
+   * leftovers, which `fsck --repair` deletes.
+   */
+  forgetUnreachable(): void {
+    const nameless = this.#lostInodes;
+    nameless.delete(ROOT_INO);
+    if (nameless.size === 0) return;
+    using links = this.#db.prepare<{ link: number }, []>("SELECT link FROM records WHERE link != 0");
+    for (const { link } of links.iterate()) nameless.delete(link);
+    using remove = this.#db.prepare("DELETE FROM records WHERE key = ?");
+    for (const inode of nameless) remove.run(inodeKey(inode));
   }
 }
