@@ -22,9 +22,10 @@ export class PageFile implements Disposable {
     this.#fd = opening.adopt(openSync(path, "r+"), closeSync);
     this.pages = pagesOf(this.#fd);
     using sums = new PageSums(path, true);
+    const { size } = fstatSync(this.#fd);
     const isChecked = hasSums(path);
     for (let page = 1; page <= this.pages || (isChecked && sums.knows(page)); page++) {
-      const content = this.read(page);
+      const content = page * PAGE_BYTES <= size ? this.read(page) : null;
       if (isChecked && !sums.accepts(page, content)) this.bad.add(page);
     }
     opening.move();
