@@ -151,7 +151,11 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     longFrom: "a Ceph pool and a bucket",
   },
   "docs/operate/OPERATIONS.md": {
-    instructions: { "To repair, stop the node": "stop_node", "After any loss, start the node": "start_node", "For all tenants of a single node, stop it": "stop_node" },
+    instructions: {
+      "To repair, stop the node": "stop_node",
+      "After any loss, start the node": "start_node",
+      "For all tenants of a single node, stop it": "stop_node",
+    },
   },
   "docs/operate/PROJECTS.md": {
     instructions: { "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice" },

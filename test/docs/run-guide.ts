@@ -10,7 +10,7 @@ import { type Instructions, type PlannedStep, planOf, setUpOf } from "./page-pla
 /** A file that gets each command with its whole output, from which to copy into a page. */
 const TRANSCRIPT = process.env.KISEKI_TEST_TRANSCRIPT;
 const PLACEHOLDERS = { "BUCKET/": "kiseki/", "POOL/NAMESPACE": "kiseki/site" };
-const NODE = /^kiseki serve (?!--verify)/;
+const NODE = /^kiseki serve (?!--verify|--repair)/;
 
 interface How {
   /** Its exit status, if that is not 0. */

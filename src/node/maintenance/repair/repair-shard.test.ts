@@ -176,8 +176,7 @@ async function examine(image: Image, text: string): Promise<number> {
     if (!text.includes("snapshots may be lost")) expect(first?.name).toBe("first");
     if (first !== undefined && !text.includes("holds of snapshots") && !text.includes("snapshots may be"))
       expect(first.holds).toEqual(["kept"]);
-    if (first?.seq === snapshotSeq)
-      differences += compare(await shard.inSnapshot(first.id, recordsOf), snapshot, text, true);
+    if (first?.seq === snapshotSeq) differences += compare(await shard.inSnapshot(first.id, recordsOf), snapshot, text, true);
     const needed = [...found].flatMap(([key, { value }]) => {
       const wanted = image.live.get(key);
       return wanted !== undefined && Buffer.compare(value, wanted.value) === 0 ? wanted.chunks : [];
