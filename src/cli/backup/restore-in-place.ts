@@ -18,11 +18,14 @@ import { UsageError } from "../shared/usage-error.ts";
 import type { RestoreOptions } from "./options.ts";
 
 export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] {
-  return tenants.map(({ tenant, madeAt, namespaces }) =>
+  return tenants.flatMap(({ tenant, madeAt, namespaces, missing }) => [
     madeAt === null
       ? `warning: tenant ${tenant} has no metadata backup`
       : `tenant ${tenant}: ${counted(namespaces, "namespace")} as of ${madeAt}`,
-  );
+    ...missing.map(
+      (name) => `warning: tenant ${tenant}: namespace ${name} was corrupt, and is not in the metadata backup; use a full backup`,
+    ),
+  ]);
 }
 
 /** @throws CommandError, NodeError, and system errors */
