@@ -22,6 +22,7 @@ interface Checks {
   isSuspended: boolean;
   /** The pages that have failed. */
   readonly bad: Set<number>;
+  onBadPage?: (page: number) => void;
 }
 const checksOf = new WeakMap<Database, Checks>();
 
@@ -55,7 +56,10 @@ export function withPageSums(db: Database, path: string, journaling: Journaling)
       if (checks.isSuspended) return true;
       if (journaling === "rollback" && page === 1 && content !== null) sums.compareChanges(content);
       const isIntact = sums.accepts(page, content);
-      if (!isIntact) checks.bad.add(page);
+      if (!isIntact) {
+        checks.bad.add(page);
+        checks.onBadPage?.(page);
+      }
       return isIntact;
     },
     written: (page, content) => {
@@ -75,6 +79,12 @@ export function withPageSums(db: Database, path: string, journaling: Journaling)
 /** Call it when another connection has checkpointed the database. */
 export function rereadSums(db: Database): void {
   checksOf.get(db)?.sums.dropCache();
+}
+
+/** Calls `listener` for each failed read of a page, inside SQLite's call. It must not use the connection. */
+export function watchBadPages(db: Database, listener: (page: number) => void): void {
+  const checks = checksOf.get(db);
+  if (checks !== undefined) checks.onBadPage = listener;
 }
 
 /** Runs `work` without checking the pages that it reads. Pages that it writes still get their sums. */
