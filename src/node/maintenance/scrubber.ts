@@ -182,7 +182,8 @@ export class Scrubber {
     } catch (error) {
       if (!(error instanceof NodeError) || (error.code !== "damaged" && error.code !== "not_found")) throw error;
       if (error.code === "not_found") return null;
-      findings.addShard(name.tenant, name.namespace, error);
+      // The shard has usually reported it, with the file's path, which this error lacks.
+      if (!findings.hasShard(name.tenant, name.namespace)) findings.addShard(name.tenant, name.namespace, error);
       return { corrupt: [error.message], bytes: 0, next: null };
     }
   }

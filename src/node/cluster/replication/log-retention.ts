@@ -8,11 +8,14 @@
  *
  * Copies share half of etcd's quota. The owners share a quarter for all other replicas: followers first, and then idle replicas, with at most
  * 32 MiB a namespace. The last quarter is left for new entries and etcd's other keys.
+ *
+ * If the owner's copy is corrupt, it cannot replace a replica's. So the most advanced intact replica keeps its log whatever its state. Once
+ * that is as large as a copy's, the namespace takes no more writes.
  */
 import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { Key } from "../layout/key-layout.ts";
-import { baseOf, storedSeq } from "../state/holdings.ts";
+import { baseOf, isCorruptAt, storedSeq } from "../state/holdings.ts";
 import type { KnownKeys } from "../state/read-keys.ts";
 import type { LogSize } from "./log-size.ts";
 
@@ -110,12 +113,30 @@ export class LogRetention {
     // This node may serve a tenant without being one of its replicas.
     const bases = new Map(logs.map((log) => [log, storedSeq(state, node, log.tenant, log.namespace)]));
     for (const { log, seq } of met) bases.set(log, Math.min(seq, bases.get(log) ?? 0));
+    const lastIntact = this.#lastIntact(needs);
+    for (const log of logs) {
+      const seq = lastIntact.get(log);
+      if (seq !== undefined) bases.set(log, Math.min(seq, bases.get(log) ?? 0));
+      log.size.isAtLimit = seq !== undefined && log.size.baseFor(copyBytes / lastIntact.size) > seq;
+    }
     for (const { log, replica, seq } of needs) {
       const { tenant, namespace } = log;
       if (seq >= baseOf(state, tenant, namespace) && seq < (bases.get(log) ?? 0))
         logger.warn({ tenant, namespace, replica }, "a replica is too far behind for etcd to keep its log: it will need a new copy");
     }
     return bases;
+  }
+
+  /** For each log whose copy is corrupt at this node: the newest delta of an intact replica that can still catch up. */
+  #lastIntact(needs: readonly Need[]): Map<OwnedLog, number> {
+    const { node, state } = this.#options;
+    const seqs = new Map<OwnedLog, number>();
+    for (const { log, replica, seq } of needs) {
+      const { tenant, namespace } = log;
+      if (!isCorruptAt(state, node, tenant, namespace) || isCorruptAt(state, replica, tenant, namespace)) continue;
+      if (seq >= baseOf(state, tenant, namespace)) seqs.set(log, Math.max(seq, seqs.get(log) ?? 0));
+    }
+    return seqs;
   }
 
   /** Counts the values below `prefix` together with `more`. The result is at least 1. */

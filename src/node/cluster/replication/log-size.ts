@@ -6,6 +6,8 @@ const RUN_BYTES = 16 * 1024;
 const ENTRY_OVERHEAD_BYTES = 150;
 
 export class LogSize {
+  /** The log may neither be truncated nor grow. See log-retention.ts. */
+  isAtLimit = false;
   /** The sizes of runs of deltas. `seq` is a run's last delta. */
   #runs: { seq: number; bytes: number }[] = [];
 

@@ -43,6 +43,8 @@ export class History {
   #statements: HistoryStatements | null = null;
   /** The snapshots, oldest first. */
   #snapshots: readonly StoredSnapshot[] = [];
+  /** Set while #snapshots may be wrong, because the database is corrupt. */
+  #listError: NodeError | null = null;
   #isPurging = false;
   #isCounting = false;
   #keptBytes: number | null = null;
@@ -57,11 +59,17 @@ export class History {
   /** Reads the state from the database after a rollback, and at the start. */
   reload(): void {
     this.close();
+    this.invalidate();
     this.#statements = hasHistoryTables(this.#db) ? prepareHistoryStatements(this.#db) : null;
     this.#snapshots = this.#statements === null ? [] : readSnapshots(this.#db);
+    this.#listError = null;
     this.#isPurging = this.#statements !== null && this.#statements.firstPurge.get() !== null;
     this.#isCounting = (this.#statements?.uncounted.get()?.uncounted ?? 0) > 0;
-    this.invalidate();
+  }
+
+  /** Fails all reads of snapshots, until reload() has read their list. */
+  hideSnapshots(error: NodeError): void {
+    this.#listError = error;
   }
 
   /** Call before each change of the shard. */
@@ -91,13 +99,15 @@ export class History {
     return this.#statements;
   }
 
+  /** @throws NodeError "damaged" */
   get snapshots(): readonly StoredSnapshot[] {
+    if (this.#listError !== null) throw this.#listError;
     return this.#snapshots;
   }
 
   /** @throws NodeError "not_found" */
   snapshot(id: number): StoredSnapshot {
-    const found = this.#snapshots.findLast((snapshot) => snapshot.id === id);
+    const found = this.snapshots.findLast((snapshot) => snapshot.id === id);
     if (found === undefined) throw new NodeError("not_found", `snapshot ${id} was deleted`);
     return found;
   }

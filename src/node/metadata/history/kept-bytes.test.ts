@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { logViolationsTo } from "#common/metrics/invariants.ts";
 import type { Delta } from "#common/protocol/messages.ts";
 import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import type { CommitRequest, ScrubPosition } from "../engine.ts";
 import { SqliteShard } from "../sqlite/shard.ts";
 import { makeDelta } from "../testing/deltas.ts";
@@ -64,6 +65,7 @@ class Fixture {
       using db = new Database(join(this.#directory, "shard.db"));
       db.run(sql);
     }
+    removeSums(join(this.#directory, "shard.db"));
     this.shard = new SqliteShard(join(this.#directory, "shard.db"));
   }
 

@@ -9,7 +9,7 @@ import type { EntrySelection, Listing, RangeResponse, ShardReader } from "../eng
 import { type Records, recordsOf, type StepReads } from "../read-steps.ts";
 import type { Statements } from "../tables/database.ts";
 import type { Drops } from "../tables/drops.ts";
-import { incremented, listingBounds, type RowSource, ShardReads } from "../tables/reads.ts";
+import { incremented, listingBounds, type ReadFaults, type RowSource, ShardReads } from "../tables/reads.ts";
 import type { History } from "./history.ts";
 
 /** Rows of each table that one step passes at least. A directory may have gained millions of entries that the snapshot does not see. */
@@ -24,7 +24,7 @@ export interface SnapshotParts {
   /** Runs a read of one step. */
   readonly read: <T>(read: () => T) => MaybePromise<T>;
   readonly steps: StepReads;
-  readonly onCorrupt: ((record: string) => void) | undefined;
+  readonly faults: ReadFaults;
 }
 
 function rowsOf({ sql, drops, history }: SnapshotParts, seq: number): RowSource {
@@ -49,7 +49,7 @@ export class SnapshotReader implements ShardReader {
   constructor(parts: SnapshotParts, id: number) {
     this.#parts = parts;
     this.#id = id;
-    this.#reads = new ShardReads(rowsOf(parts, parts.history.snapshot(id).seq), parts.onCorrupt);
+    this.#reads = new ShardReads(rowsOf(parts, parts.history.snapshot(id).seq), parts.faults);
   }
 
   get(keys: readonly Uint8Array[], maxBytes = Number.POSITIVE_INFINITY): MaybePromise<Records | null> {

@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { allocatedBytes } from "#node/datadir/disk/disk-space.ts";
 import { until } from "#test/support/deadline.ts";
 import { hasWal } from "../checkpoint/wal.ts";
@@ -43,7 +44,7 @@ class Fixture {
   static async create(kind: "new" | "old", records: number): Promise<Fixture> {
     const fixture = new Fixture();
     await makeShard(fixture.path, newMark());
-    if (kind === "old") fixture.inFile((db) => db.run("PRAGMA auto_vacuum=NONE; VACUUM"));
+    if (kind === "old") fixture.changeFile((db) => db.run("PRAGMA auto_vacuum=NONE; VACUUM"));
     fixture.open();
     await fixture.change(range(0, records), []);
     return fixture;
@@ -59,6 +60,11 @@ class Fixture {
   inFile<T>(work: (db: Database) => T): T {
     using db = new Database(this.path);
     return work(db);
+  }
+
+  changeFile(work: (db: Database) => void): void {
+    this.inFile(work);
+    removeSums(this.path);
   }
 
   async change(added: number[], deleted: number[]): Promise<void> {
@@ -185,7 +191,7 @@ test.concurrent("the rewrite of a killed node's database keeps the deltas of its
 test.concurrent("[SPACE-9] commits allocate the holes that their checkpoint will fill", async () => {
   const fixture = await Fixture.create("old", 10);
   await fixture.shard.close();
-  fixture.inFile((db) => db.run("PRAGMA secure_delete=ON; CREATE TABLE gone AS SELECT zeroblob(12000000); DROP TABLE gone"));
+  fixture.changeFile((db) => db.run("PRAGMA secure_delete=ON; CREATE TABLE gone AS SELECT zeroblob(12000000); DROP TABLE gone"));
   expect(Bun.spawnSync(["fallocate", "--dig-holes", fixture.path]).exitCode).toBe(0);
   fixture.open();
   const allocated = (): number => allocatedBytes(statSync(fixture.path));

@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Delta } from "#common/protocol/messages.ts";
 import { inodeKey, inodePrefix, regionKey, xattrKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
 import { until } from "#test/support/deadline.ts";
 import { Drops } from "../tables/drops.ts";
@@ -72,6 +73,7 @@ test("a record modified on disk is corrupt, and verify reports it", async () => 
   db.run("UPDATE records SET value = x'010204' WHERE key = ?", [inodeKey(5)]);
   db.run("UPDATE chunk_refs SET refs = 2");
   db.close();
+  removeSums(join(directory, "t/namespaces/default/shard.db"));
   const reported: string[] = [];
   engine = new SqliteEngine(directory, { onCorrupt: (tenant, namespace, record) => reported.push(`${tenant}/${namespace}: ${record}`) });
   shard = await engine.open("t", "default");

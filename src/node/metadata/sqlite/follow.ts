@@ -11,6 +11,7 @@ const FOLLOWED_LOOSE_MAX = 256;
 /** Applies the next batch of entries. @returns their number @throws with the transaction in need of a rebuild */
 export function followLog(transaction: ShardTransaction, log: DeltaLog): number {
   transaction.checkReadable();
+  transaction.checkWritable();
   const entries = log.entriesAfter(transaction.lastSeq, FOLLOW_MAX);
   if (entries.length === 0) return 0;
   transaction.begin();

@@ -4,6 +4,8 @@ import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import { copySums } from "#common/sqlite/database-files.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { makeDelta } from "../testing/deltas.ts";
 import { corruptionOfCopy } from "./scrub.ts";
 import { SqliteShard } from "./shard.ts";
@@ -37,6 +39,7 @@ test.each(["value = x'00'", "value = 7", "version = version + 1", "link = 1", "c
   "[CHECK-2] the last record is found corrupt after %s",
   async (change) => {
     copyFileSync(original, copy);
+    removeSums(copy);
     {
       using db = new Database(copy);
       db.run(`UPDATE records SET ${change} WHERE rowid = ${RECORDS}`);
@@ -53,6 +56,7 @@ test.each(["records", "sqlite_autoindex_records_1", "counters", "chunk_refs"])(
       using db = new Database(original);
       page = db.query<{ rootpage: number }, [string]>("SELECT rootpage FROM sqlite_schema WHERE name = ?").get(name)?.rootpage ?? 0;
     }
+    await copySums(original, copy);
     writeFileSync(copy, readFileSync(original).fill(0xff, (page - 1) * PAGE_BYTES, page * PAGE_BYTES));
     expect(await corruptionOfCopy(copy)).toMatchObject({ code: "damaged" });
   },

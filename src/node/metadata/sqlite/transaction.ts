@@ -3,6 +3,9 @@
  *
  * The journal has every acknowledged delta and no failed one. At start and after any failure, rebuild() therefore rolls back and replays
  * the journal from the last commit. The writer decides when to commit.
+ *
+ * If the database is too corrupt for that, the shard is read-only. The journal then stays as it is, and reads get its deltas from
+ * unapplied-deltas.ts.
  */
 import type { Database } from "bun:sqlite";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -17,10 +20,17 @@ import { AppliedDeltas } from "../tables/applied-deltas.ts";
 import { addChunkSizes, type ChunkSizes, hasChunkSizes } from "../tables/chunk-sizes.ts";
 import type { RecordTotal, Statements } from "../tables/database.ts";
 import { Drops } from "../tables/drops.ts";
-import { toNodeError } from "../tables/errors.ts";
+import { isCorruptFile } from "../tables/errors.ts";
 import { storeJournalKey } from "../tables/journal-key.ts";
+import { liveRows } from "../tables/reads.ts";
 import { SequenceNumbers } from "../tables/sequence-numbers.ts";
 import { DeltaApplier } from "./apply.ts";
+import type { ShardFaults } from "./faults.ts";
+import { UnappliedDeltas } from "./unapplied-deltas.ts";
+
+/** A write to a read-only shard repeats the replay at most this often. A disk that fails a read may succeed later. */
+const REPLAY_RETRY_MS = 5_000;
+const READ_ONLY = "the namespace is read-only, because its database is corrupt";
 
 interface TransactionParts {
   readonly db: Database;
@@ -34,6 +44,7 @@ interface TransactionParts {
   readonly wal: ShardWal;
   readonly pace: CommitPace;
   readonly file: DatabaseFile;
+  readonly faults: ShardFaults;
   /** A commit has failed for lack of space. `isGrowing`: it adds more bytes of records than it deletes. */
   readonly onFull: (isGrowing: boolean) => void;
 }
@@ -52,6 +63,7 @@ export class ShardTransaction {
   readonly #wal: ShardWal;
   readonly #pace: CommitPace;
   readonly #file: DatabaseFile;
+  readonly #faults: ShardFaults;
   readonly #onFull: TransactionParts["onFull"];
 
   #lastSeq = 0;
@@ -64,9 +76,14 @@ export class ShardTransaction {
   #isLost = false;
   #wasBegun = false;
   #isCommitSynced = true;
+  /** ShardFaults.count at the transaction's beginning. */
+  #faultsAtBegin = 0;
+  #unapplied: UnappliedDeltas | null = null;
+  /** The performance.now() at which the shard became read-only. */
+  #readOnlySinceMs = 0;
 
   /** Replays the deltas that an earlier process left in the journal. @throws NodeError, SQLite and system errors */
-  constructor({ db, sql, history, sizes, total, journal, journalKey, wal, pace, file, onFull }: TransactionParts) {
+  constructor({ db, sql, history, sizes, total, journal, journalKey, wal, pace, file, faults, onFull }: TransactionParts) {
     this.#db = db;
     this.sql = sql;
     this.#history = history;
@@ -76,6 +93,7 @@ export class ShardTransaction {
     this.#wal = wal;
     this.#pace = pace;
     this.#file = file;
+    this.#faults = faults;
     this.#onFull = onFull;
     this.applied = new AppliedDeltas(sql);
     this.drops = new Drops(sql, history, total);
@@ -101,6 +119,10 @@ export class ShardTransaction {
   get isLost(): boolean {
     return this.#isLost;
   }
+  /** The deltas that only the journal has, or null unless the shard is read-only. */
+  get unapplied(): UnappliedDeltas | null {
+    return this.#unapplied;
+  }
   /** A transaction has begun since the shard was opened. */
   get wasBegun(): boolean {
     return this.#wasBegun;
@@ -114,8 +136,9 @@ export class ShardTransaction {
     return this.sql.getMeta.get(name)?.value ?? 0;
   }
 
-  /** Call before each change. It continues an open transaction. */
+  /** Call before each change, after checkWritable. It continues an open transaction. */
   begin(): void {
+    if (this.#unapplied !== null) throw this.#unapplied.refusal;
     this.#sizes.invalidate();
     this.#history.invalidate();
     if (this.#isOpen) return;
@@ -123,6 +146,7 @@ export class ShardTransaction {
     this.#wal.fitToDisk();
     this.sql.begin.run();
     this.#isOpen = true;
+    this.#faultsAtBegin = this.#faults.count;
     this.#pace.opened();
   }
 
@@ -146,8 +170,8 @@ export class ShardTransaction {
   writeOrRebuild(write: () => void): void {
     try {
       write();
-    } catch {
-      this.tryRebuild();
+    } catch (error) {
+      this.recover(error);
     }
   }
 
@@ -158,21 +182,91 @@ export class ShardTransaction {
     try {
       this.#rebuild();
     } catch (error) {
-      throw toNodeError(error);
+      throw this.#faults.explain(error);
     }
   }
 
-  tryRebuild(): void {
+  /** Call before a change, and before reading `lastSeq` for it. @throws NodeError */
+  checkWritable(): void {
+    // After a read has met corruption, SQLite refuses the transaction's writes and its commit.
+    if (this.#isOpen && this.#unapplied === null && this.#faults.count !== this.#faultsAtBegin) this.#isLost = true;
+    // A backup may be copying the journal.
+    if (this.#unapplied !== null && !this.#wal.isHeld && performance.now() - this.#readOnlySinceMs >= REPLAY_RETRY_MS) this.#isLost = true;
+    if (this.#isLost) this.checkReadable();
+    if (this.#unapplied !== null) throw this.#unapplied.refusal;
+  }
+
+  /** Call after a change has failed. It rebuilds the transaction. @returns the error to throw */
+  recover(error: unknown): NodeError {
+    const failure = this.#faults.explain(error);
+    if (this.#unapplied === null) this.#tryTo(() => this.#rebuild());
+    return failure;
+  }
+
+  #tryTo(rebuild: () => void): void {
     try {
-      this.#rebuild();
-    } catch {
+      rebuild();
+    } catch (error) {
       // isLost stays set, and the next request retries.
+      this.#faults.explain(error);
     }
   }
 
   /** @throws with `isLost` set */
   #rebuild(): void {
+    try {
+      this.#rollBack();
+      this.#history.reload();
+      this.#reloadDrops();
+      const entries = this.#journal.entriesAfter(this.#committedSeq);
+      if (entries.length > 0) this.begin();
+      for (const entry of entries) this.replay(entry);
+      this.#isLost = false;
+    } catch (error) {
+      this.#becomeReadOnly(this.#requireCorruptFile(error));
+    }
+  }
+
+  /** @throws `error`, unless it shows a corrupt database file */
+  #requireCorruptFile(error: unknown): NodeError {
+    const failure = this.#faults.explain(error);
+    if (!isCorruptFile(failure)) throw failure;
+    return failure;
+  }
+
+  #reloadDrops(): void {
+    try {
+      this.drops.reload();
+    } catch (error) {
+      const failure = this.#requireCorruptFile(error);
+      // Deleted content would come back.
+      if (!this.drops.wasEmptyAt(this.#committedSeq)) throw failure;
+    }
+  }
+
+  /** @throws with `isLost` set */
+  #becomeReadOnly(cause: NodeError): void {
+    this.#rollBack();
+    this.#history.hideSnapshots(cause);
+    try {
+      this.#history.reload();
+    } catch (error) {
+      // The live records need nothing of the history.
+      this.#requireCorruptFile(error);
+    }
+    this.#reloadDrops();
+    const entries = this.#journal.entriesAfter(this.#committedSeq);
+    this.#unapplied = new UnappliedDeltas(liveRows(this.sql, this.drops), entries, this.#faults.consequence(READ_ONLY, cause));
+    if (this.#unapplied.changesSnapshots) this.#history.hideSnapshots(cause);
+    this.#readOnlySinceMs = performance.now();
+    this.#lastSeq = entries.at(-1)?.seq ?? this.#committedSeq;
+    this.#isLost = false;
+  }
+
+  /** Returns to the last commit, and leaves `isLost` set. */
+  #rollBack(): void {
     this.#isLost = true;
+    this.#unapplied = null;
     // SQLite rolls back by itself on SQLITE_FULL and SQLITE_IOERR (lang_transaction.html, section 2.1).
     if (this.#db.inTransaction) this.sql.rollback.run();
     this.#isOpen = false;
@@ -191,19 +285,14 @@ export class ShardTransaction {
       this.begin();
       addHistorySizes(this.#db);
     }
-    this.#history.reload();
-    this.drops.reload();
-    const entries = this.#journal.entriesAfter(this.#committedSeq);
-    if (entries.length > 0) this.begin();
-    for (const entry of entries) this.replay(entry);
-    this.#isLost = false;
   }
 
-  /** The caller must sync the WAL next. @throws SQLite errors, with the transaction open again */
+  /** The caller must sync the WAL next. @throws NodeError, with the transaction open again or the shard read-only */
   commit(): void {
     // Entries that the log may still reject must not reach the database.
     if (this.#journal.unsettled !== null) throw new NodeError("shutting_down", "the shared log has not accepted all deltas yet");
     this.#wal.endBackground();
+    this.checkWritable();
     try {
       this.begin();
       this.applier.settle();
@@ -211,16 +300,19 @@ export class ShardTransaction {
       this.sql.setMeta.run("lastSeq", this.#lastSeq);
       this.sql.setMeta.run("inodes", this.applier.inodes);
       this.sql.setMeta.run("bytes", this.applier.total.bytes);
+      this.drops.noteIfEmpty(this.#lastSeq);
       const fileBytes = this.#file.allocate();
       this.sql.commit.run();
       this.#file.committed(fileBytes);
       this.numbers.committed();
       this.#wal.committed();
     } catch (error) {
-      this.#pace.failed(error);
-      if (toNodeError(error).code === "no_space") this.#makeSpace();
-      this.tryRebuild();
-      throw error;
+      const failure = this.#faults.explain(error);
+      this.#pace.failed(failure);
+      if (failure.code === "no_space") this.#makeSpace();
+      // The next commit would meet the same page, so further deltas would only pile up in the journal.
+      this.#tryTo(() => (isCorruptFile(failure) ? this.#becomeReadOnly(failure) : this.#rebuild()));
+      throw failure;
     }
     this.#isOpen = false;
     this.#isCommitSynced = true;

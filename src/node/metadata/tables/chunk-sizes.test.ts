@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { logViolationsTo, violationCount } from "#common/metrics/invariants.ts";
 import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import type { ChunkSize, ScrubPosition } from "../engine.ts";
 import { commandRequest } from "../history/commands.ts";
 import { consecutiveEntries, EntryWriter } from "../journal/journal-entry.ts";
@@ -46,6 +47,7 @@ async function changeFile(sql: string, ...values: Uint8Array[]): Promise<void> {
     using db = new Database(fileIn("own"));
     db.run(sql, values);
   }
+  removeSums(fileIn("own"));
   shard = new SqliteShard(fileIn("own"));
 }
 

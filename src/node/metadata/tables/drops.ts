@@ -21,6 +21,8 @@ const SLICE_REFS = 256;
 const ID_BYTES = 32;
 /** The prefix of an inode's region keys: kind, inode and sub key. */
 const REGION_PREFIX_BYTES = 10;
+/** The key in `meta` for the last delta, if the table was empty at its commit. */
+const EMPTY_AT_NAME = "noDropsAt";
 
 /** The part of history/history.ts that keeps dropped records for snapshots. It documents the methods. */
 interface History {
@@ -41,6 +43,16 @@ export class Drops {
     this.#total = total;
     this.#history = history;
     this.#sql = sql;
+  }
+
+  /** Call in each commit. The note lets a shard be read although the table's page is bad. No release adds an entry without a delta. */
+  noteIfEmpty(lastSeq: number): void {
+    this.#sql.setMeta.run(EMPTY_AT_NAME, this.isEmpty ? lastSeq : -1);
+  }
+
+  /** Whether the table was empty at the commit of this delta. */
+  wasEmptyAt(committedSeq: number): boolean {
+    return this.#sql.getMeta.get(EMPTY_AT_NAME)?.value === committedSeq;
   }
 
   /** Reads the state from the database after a rollback, and at the start. */

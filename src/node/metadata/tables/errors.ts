@@ -18,8 +18,9 @@ export function toNodeError(error: unknown): NodeError {
 
 /** True if the disk caused the error, so that retrying the deltas one by one would not help. */
 export function isDiskFailure(error: unknown): boolean {
+  if (error instanceof NodeError) return isDiskFailure(error.cause);
   const code = typeof error === "object" && error !== null && "code" in error ? String(error.code) : "";
-  return code === "SQLITE_FULL" || code.startsWith("SQLITE_IOERR") || code.startsWith("SQLITE_CORRUPT") || code === "SQLITE_READONLY";
+  return code === "SQLITE_FULL" || code.startsWith("SQLITE_IOERR") || code === "SQLITE_READONLY";
 }
 
 export function isCorruption(error: unknown): error is NodeError {
@@ -38,5 +39,5 @@ export async function unlessCorrupt<T>(work: () => MaybePromise<T>): Promise<T |
 
 /** SQLite has found the file itself corrupt. A database that only lags behind its log is not. */
 export function isCorruptFile(error: unknown): boolean {
-  return isCorruption(error) && error.cause !== undefined;
+  return isCorruption(error) && (error.cause instanceof NodeError ? isCorruptFile(error.cause) : error.cause !== undefined);
 }

@@ -1,4 +1,5 @@
 /** Reads of a shard. They are synchronous, and therefore consistent. A point read costs 2 us. */
+import type { NodeError } from "#common/protocol/errors.ts";
 import type { Counters, InodeBundle, ListEntry, StoredRecord } from "#common/protocol/messages.ts";
 import {
   dentryKey,
@@ -59,15 +60,21 @@ export function liveRows(sql: Statements, drops: Drops): RowSource {
   };
 }
 
+/** The part of sqlite/faults.ts that reads use. */
+export interface ReadFaults {
+  /** Called once for each record that fails its checksum, with its key in hexadecimal and its inode. */
+  onCorruptRecord(record: string): void;
+  explain(error: unknown): NodeError;
+}
+
 export class ShardReads {
   readonly #rows: RowSource;
-  readonly #onCorrupt: (record: string) => void;
+  readonly #faults: ReadFaults;
   readonly #reported = new Set<string>();
 
-  /** `onCorrupt` is called once for each record that fails its checksum, with its key in hexadecimal and its inode. */
-  constructor(rows: RowSource, onCorrupt: (record: string) => void = () => {}) {
+  constructor(rows: RowSource, faults: ReadFaults) {
     this.#rows = rows;
-    this.#onCorrupt = onCorrupt;
+    this.#faults = faults;
   }
 
   #record(key: Uint8Array, row: RecordRow): StoredRecord {
@@ -77,7 +84,7 @@ export class ShardReads {
     if (!this.#reported.has(name)) {
       if (this.#reported.size >= REPORTED_MAX) this.#reported.clear();
       this.#reported.add(name);
-      this.#onCorrupt(name);
+      this.#faults.onCorruptRecord(name);
     }
     return { version, link, value: CORRUPT_VALUE };
   }
@@ -116,13 +123,21 @@ export class ShardReads {
     const attr = this.record(inodeKey(ino));
     if (attr === null) return { ino, attr, counters: null, region0: null, leased: false };
     const counters = this.#rows.counters(ino);
-    let region0: StoredRecord | null = null;
     // A directory (one that was ever bumped) has no regions.
-    if (region0MaxBytes > 0 && counters === null) {
-      region0 = this.record(regionKey(ino, 0));
-      if (region0 !== null && region0.value.length > region0MaxBytes) region0 = null;
-    }
+    const region0 = region0MaxBytes > 0 && counters === null ? this.#firstRegion(ino, region0MaxBytes) : null;
     return { ino, attr, counters, region0, leased: false };
+  }
+
+  /** A client asks for an omitted region when it needs it. So a bad page in one file's content does not fail its directory's listing. */
+  #firstRegion(ino: number, maxBytes: number): StoredRecord | null {
+    try {
+      const region = this.record(regionKey(ino, 0));
+      return region !== null && region.value.length > maxBytes ? null : region;
+    } catch (error) {
+      const failure = this.#faults.explain(error);
+      if (failure.code !== "damaged") throw failure;
+      return null;
+    }
   }
 
   lookup(key: Uint8Array, region0MaxBytes: number): { dentry: StoredRecord | null; inode: InodeBundle | null } {

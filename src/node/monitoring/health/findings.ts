@@ -1,7 +1,7 @@
 /** The corruption that this node knows of, from reads, scrubs and other nodes. It is logged once, and is a problem in `status` until it is gone. */
 import { z } from "zod";
 import type { Logger } from "#common/log.ts";
-import type { NodeError } from "#common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 /** Corrupt records of one shard, and corrupt chunks, that are remembered and logged. A failed disk can have millions. */
 const NAMED_MAX = 4_096;
@@ -18,12 +18,18 @@ export const savedFindingsSchema = z.object({
 type SavedFindings = z.infer<typeof savedFindingsSchema>;
 type ChunkName = SavedFindings["chunks"][number];
 
+interface CorruptShard extends ShardName {
+  readonly logged: Set<string>;
+  /** The last fault of the database file, with its path and the remedy. It is null if only records are known to be corrupt. */
+  fileFault: string | null;
+}
+
 export class Findings {
   /** Called when a shard is first known to be corrupt, possibly within the read that has found it. */
   readonly #onCorruptShard: (tenant: string) => void;
   readonly #logger: Logger;
   /** The corrupt shards, by <tenant>/<namespace>. */
-  readonly #shards = new Map<string, ShardName & { readonly logged: Set<string> }>();
+  readonly #shards = new Map<string, CorruptShard>();
   /** The faulty chunks, by <tenant>/<id>. */
   readonly #chunks = new Map<string, ChunkName>();
 
@@ -48,7 +54,9 @@ export class Findings {
   /** `found` is a corrupt record, the error of a corrupt database, or null if another node or an earlier run has found it. */
   addShard(tenant: string, namespace: string, found: string | NodeError | null): void {
     const known = this.#shards.get(`${tenant}/${namespace}`);
-    const logged = known?.logged ?? new Set<string>();
+    const shard = known ?? { tenant, namespace, logged: new Set<string>(), fileFault: null };
+    const { logged } = shard;
+    if (found instanceof NodeError) shard.fileFault = found.message;
     if (found !== null && logged.size < NAMED_MAX && !logged.has(String(found))) {
       logged.add(String(found));
       if (typeof found === "string") this.#logger.error({ tenant, namespace, record: found }, "a metadata record fails its checksum");
@@ -56,7 +64,7 @@ export class Findings {
     }
     if (known !== undefined) return;
     if (found === null) this.#logger.error({ tenant, namespace }, "this node's metadata of the namespace was reported as corrupt");
-    this.#shards.set(`${tenant}/${namespace}`, { tenant, namespace, logged });
+    this.#shards.set(`${tenant}/${namespace}`, shard);
     this.#onCorruptShard(tenant);
   }
 
@@ -78,9 +86,13 @@ export class Findings {
 
   /** Names come after the colon, where a tenant's `status` cuts a problem off. */
   get problems(): string[] {
-    const shards = this.shards.map(({ tenant, namespace }) => `${tenant}/${namespace}`);
+    const all = [...this.#shards.values()];
+    const shards = all.filter(({ fileFault }) => fileFault === null).map(({ tenant, namespace }) => `${tenant}/${namespace}`);
+    const [file, ...moreFiles] = all.flatMap(({ fileFault }) => fileFault ?? []);
+    const others = moreFiles.length === 0 ? "" : ` (the node's log names ${moreFiles.length} more)`;
     const tenants = [...new Set(this.chunks.map(({ tenant }) => tenant))];
     return [
+      ...(file === undefined ? [] : [`metadata is corrupt: ${file}${others}`]),
       ...(shards.length === 0 ? [] : [`metadata is corrupt: see the node's log, and run kiseki fsck on ${shards.join(", ")}`]),
       ...(tenants.length === 0 ? [] : [`chunks are corrupt or missing: run kiseki fsck --data for tenant ${tenants.join(", ")}`]),
     ];

@@ -1,6 +1,7 @@
 /** The life cycle and the state of a tenant's namespaces. */
 
 import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { namespaceState } from "../handshake.ts";
@@ -59,5 +60,7 @@ async function statfs(connection: ConnectionState, ns: string): Promise<Reply<"s
   if (connection.services.limits.of(tenant.name).bytes !== undefined) await tenant.usage();
   const ofTenant = { ...(await tenant.space.left(connection.sessionId)), inodes, freeInodes: await tenant.space.freeInodes() };
   const live = tenant.find(ns);
-  return { response: live === undefined ? ofTenant : await tenant.quotas.statfs(live, connection.sessionId, ofTenant) };
+  // The sums of a namespace's chunks may be on a bad page, which its readers do not need.
+  const ofNamespace = live === undefined ? null : await unlessCorrupt(() => tenant.quotas.statfs(live, connection.sessionId, ofTenant));
+  return { response: ofNamespace ?? ofTenant };
 }
