@@ -1,13 +1,16 @@
 /** A corrupt copy of the metadata costs no reader its data while another node's is intact, and is replaced from that one. */
+import { Database } from "bun:sqlite";
 import { afterEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { rmSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import type { ClusterReport } from "#node/cluster/status/report.ts";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { untilHousekeeping } from "./housekeeping.ts";
@@ -115,6 +118,46 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
   expect(await verify(cluster)).toMatchObject({ status: 0 });
   await mount.unmount();
 });
+
+/** Zeroes the only page of a small table while the node is stopped. @returns like corrupt */
+async function zeroTable(node: TestNode, table: string): Promise<(message: string) => boolean> {
+  await node.stop();
+  const file = shardFile(node);
+  const db = new Database(file);
+  const page = db.query<{ rootpage: number }, [string]>("SELECT rootpage FROM sqlite_schema WHERE name = ?").get(table)?.rootpage ?? 0;
+  db.close(true);
+  writeFileSync(file, readFileSync(file).fill(0, (page - 1) * PAGE_BYTES, page * PAGE_BYTES));
+  const start = node.log().length;
+  await node.restart("SIGTERM", NO_SCRUB);
+  return (message) => node.log().includes(message, start);
+}
+
+longTest(
+  "[CLUSTER-9] a write that meets a bad page is applied once by an intact replica, and a replica that meets one is replaced",
+  async () => {
+    const cluster = await clusterWithFile(["a", "b"]);
+    const first = await cluster.owner();
+    const second = first === "a" ? "b" : "a";
+    const ownerHasLogged = await zeroTable(cluster.node(second), "chunk_sums");
+    await cluster.command("drain", first);
+    await cluster.node(first).restart();
+    await untilHousekeeping(async () => (await cluster.report())?.tenants[0]?.replicas.length === 2, "both replicas");
+
+    await using mount = await TestMount.mount(cluster);
+    await sh(mount, "seq 100000 >> e/log; sync e/log");
+    await until(() => ownerHasLogged(REPLACED));
+    expect([ownerHasLogged(`${shardFile(cluster.node(second))}: page `), await cluster.owner()]).toEqual([true, first]);
+    await untilReported(cluster, (report) => isHealthy(report) && isReplicated(report), "the cluster to be healthy");
+
+    const replicaHasLogged = await zeroTable(cluster.node(second), "applied");
+    await sh(mount, "seq 100000 >> e/log; sync e/log");
+    await until(() => replicaHasLogged(REPLACED));
+    await untilReported(cluster, (report) => isHealthy(report) && isReplicated(report), "the cluster to be healthy");
+    await cluster.command("drain", first);
+    await using fresh = await TestMount.mount(cluster);
+    expect([await sh(fresh, "wc -l < e/log"), (await verify(cluster)).status]).toEqual(["200000\n", 0]);
+  },
+);
 
 test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact, and both fail the status until the file is deleted", async () => {
   const cluster = await clusterWithFile(["a", "b"]);

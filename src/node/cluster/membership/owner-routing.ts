@@ -4,6 +4,7 @@
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { isCorruption } from "#node/metadata/tables/errors.ts";
 import type { Fitness } from "../fitness/fitness.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
 import { Key } from "../layout/key-layout.ts";
@@ -70,6 +71,8 @@ export class OwnerRouting implements Routing {
         return value;
       },
       async (error: unknown) => {
+        // An intact replica may have started since the corruption was found.
+        if (isCorruption(error) && ownership.serving(tenant) === log) ownership.yieldIfUnfit(tenant);
         await confirm();
         const isIoError = !(error instanceof NodeError) || error.code === "io";
         const isServing = (): boolean => ownership.serving(tenant) === log;

@@ -18,7 +18,7 @@ function simulate(rate: number, replica: (round: number) => [seq: number, keys: 
   const log = { tenant: "t", namespace: "n", size: new LogSize() };
   let [last, base, mostMib, isComplete] = [1, 1, 0, true];
   for (let round = 0; round < 400; round++) {
-    for (let i = 0; i < rate; i++) log.size.add(++last, MIB);
+    for (let i = 0; i < rate && !log.size.isAtLimit; i++) log.size.add(++last, MIB);
     const [seq, more] = replica(round);
     keys = { "ns/t/n": "m", "base/t/n": `${base}`, "has/a/t/n": `${last} m`, "has/b/t/n": `${seq} m`, ...more };
     base = Math.max(base, retention.plan([log], QUOTA_MIB * MIB).get(log));
@@ -55,4 +55,12 @@ test("[CLUSTER-15] four owners with a slow replica share that quarter, also if t
   const owners = { "owner/t": "a", "owner/u": "c", "owner/v": "d", "owner/w": "e" };
   expect(simulate(10, (round) => [1 + round, { ...LIVE, ...owners }]).mostMib).toBeWithin(120, 140);
   expect(simulate(5, (round) => [1 + round, { ...(round < 3 ? COPYING : LIVE), ...owners }]).mostMib).toBeWithin(120, 140);
+});
+
+test("[CLUSTER-9] a corrupt owner keeps the whole log for its last intact replica, and takes no writes beyond half of the quota", () => {
+  const corruptOwner = { "corrupt/a/t/n": "" };
+  const held = simulate(10, () => [1, corruptOwner]);
+  expect(held.isComplete).toBe(true);
+  expect(held.mostMib).toBeWithin(1_020, 1_040);
+  expect(simulate(1, () => [1, { ...corruptOwner, "corrupt/b/t/n": "" }]).mostMib).toBeWithin(32, 35);
 });
