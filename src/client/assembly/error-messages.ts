@@ -80,7 +80,9 @@ function nodeFailure(error: NodeError): Failure {
       return failed("; delete its contents first, or use --force");
     case "io":
     case "damaged":
-      return failed(error.message.includes("; see: ") ? "" : "; check the storage node's log, and run: kiseki serve --verify");
+      return failed(
+        /; (see: |restore it |check the disk)/.test(error.message) ? "" : "; check the storage node's log, and run: kiseki serve --verify",
+      );
     case "exists":
     case "bad_request":
     case "missing_chunk":
