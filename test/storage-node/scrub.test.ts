@@ -90,9 +90,15 @@ test("[CHECK-1, CHECK-2] the scrub and fsck report what only a snapshot has lost
   expect(["kiseki_node_corrupt_namespaces", "kiseki_node_damaged_chunks"].map((name) => sampleOf(metrics, name))).toEqual([2, 2]);
   await node.restart();
   const status = () => run(KISEKI, ["status", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki"), "--json"]);
-  expect(JSON.parse((await status()).stdout).problems).toEqual([
-    "metadata is corrupt: see the node's log, and run kiseki fsck on t/broken, t/default",
+  const [fsck, chunks] = [
+    "metadata is corrupt: see the node's log, and run kiseki fsck on",
     "chunks are corrupt or missing: run kiseki fsck --data for tenant t",
+  ];
+  const remedy = "restore it from a backup, or stop the node and run: kiseki serve --repair --data-dir DIR";
+  // The restarted node names the file once it has read the page again.
+  expect(JSON.parse((await status()).stdout).problems).toBeOneOf([
+    [`${fsck} t/broken, t/default`, chunks],
+    [`metadata is corrupt: ${shardFile(node, "broken")}: page 3 fails its checksum; ${remedy}`, `${fsck} t/default`, chunks],
   ]);
 
   mount = await TestMount.mount(node);
