@@ -94,7 +94,7 @@ test("[CHECK-1, CHECK-2] the scrub and fsck report what only a snapshot has lost
     "metadata is corrupt: see the node's log, and run kiseki fsck on",
     "chunks are corrupt or missing: run kiseki fsck --data for tenant t",
   ];
-  const remedy = "restore it from a backup, or stop the node and run: kiseki serve --repair --data-dir DIR";
+  const remedy = "restore it from a backup, or stop the node and run: kiseki serve --repair";
   // The restarted node names the file once it has read the page again.
   expect(JSON.parse((await status()).stdout).problems).toBeOneOf([
     [`${fsck} t/broken, t/default`, chunks],

@@ -11,10 +11,16 @@ import { isCorruptFile, isCorruption, toNodeError } from "../tables/errors.ts";
 /** Gets a corrupt record's name, or the error of a corrupt file, which names the path and the remedy. */
 export type OnCorrupt = (found: string | NodeError) => void;
 
-const SINGLE_REMEDY = "restore it from a backup, or stop the node and run: kiseki serve --repair --data-dir DIR";
+const SINGLE_REMEDY = "restore it from a backup, or stop the node and run: kiseki serve --repair";
 const CLUSTER_REMEDY = "the node replaces it by itself while a replica with an intact copy is running";
 const UNREADABLE_REMEDY = "check the disk, and the owner and mode of this file and of its -wal, -sums and -journal files";
 const UNREADABLE_CODES = /^(SQLITE_(IOERR|CANTOPEN|READONLY|PERM)|EIO$|EACCES$|EISDIR$|EROFS$)/;
+
+/** The part of a cluster's log that matters here. */
+export interface LogRole {
+  /** Whether this node writes the log. */
+  readonly isOwned: boolean;
+}
 
 /** An error that explain() has handled. */
 class ExplainedError extends NodeError {}
@@ -25,15 +31,15 @@ export class ShardFaults {
   /** The last corruption, without the path. */
   lastFound = "";
   readonly #path: string;
-  readonly #isShared: boolean;
+  readonly #log: LogRole | null;
   readonly #onCorrupt: OnCorrupt | undefined;
   /** The bad page that has failed the current statement. SQLite's error does not name it. */
   #badPage: number | null = null;
 
   /** Without `onCorrupt`, the errors are for a command's user and name the path. With it they go to clients, and only their cause does. */
-  constructor(path: string, isShared: boolean, onCorrupt?: OnCorrupt) {
+  constructor(path: string, log: LogRole | null, onCorrupt?: OnCorrupt) {
     this.#path = path;
-    this.#isShared = isShared;
+    this.#log = log;
     this.#onCorrupt = onCorrupt;
   }
 
@@ -55,8 +61,8 @@ export class ShardFaults {
     if (failure instanceof ExplainedError) return failure;
     if (failure.code === "io" && UNREADABLE_CODES.test(codeOf(failure.cause)))
       return this.#forCaller(failure.message, this.#named(failure, `${this.#path}: ${failure.message}; ${UNREADABLE_REMEDY}`));
-    // A replica that only lags behind its log needs a new copy, but is not corrupt.
-    if (!(this.#isShared ? isCorruptFile(failure) : isCorruption(failure))) return failure;
+    // A replica that only lags behind its log needs a new copy, but is not corrupt. An owner that does must hand its tenant over.
+    if (!(this.#log?.isOwned === false ? isCorruptFile(failure) : isCorruption(failure))) return failure;
     const page = this.#badPage;
     this.#badPage = null;
     this.count++;
@@ -76,7 +82,7 @@ export class ShardFaults {
 
   /** Adds the path and the remedy to the description of some corruption. */
   describe(found: string): string {
-    return `${this.#path}: ${found}; ${this.#isShared ? CLUSTER_REMEDY : SINGLE_REMEDY}`;
+    return `${this.#path}: ${found}; ${this.#log === null ? SINGLE_REMEDY : CLUSTER_REMEDY}`;
   }
 
   #named({ code, cause }: NodeError, message: string): NodeError {

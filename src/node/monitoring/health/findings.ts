@@ -20,7 +20,7 @@ type ChunkName = SavedFindings["chunks"][number];
 
 interface CorruptShard extends ShardName {
   readonly logged: Set<string>;
-  /** The last fault of the database file, with its path and the remedy. It is null if only records are known to be corrupt. */
+  /** The first fault of the database file, with its path and the remedy. It is null if only records are known to be corrupt. */
   fileFault: string | null;
 }
 
@@ -56,7 +56,7 @@ export class Findings {
     const known = this.#shards.get(`${tenant}/${namespace}`);
     const shard = known ?? { tenant, namespace, logged: new Set<string>(), fileFault: null };
     const { logged } = shard;
-    if (found instanceof NodeError) shard.fileFault = found.message;
+    if (found instanceof NodeError) shard.fileFault ??= found.message;
     if (found !== null && logged.size < NAMED_MAX && !logged.has(String(found))) {
       logged.add(String(found));
       if (typeof found === "string") this.#logger.error({ tenant, namespace, record: found }, "a metadata record fails its checksum");
