@@ -98,7 +98,7 @@ test("[CHECK-1, CHECK-2] the scrub and fsck report what only a snapshot has lost
   // The restarted node names the file once it has read the page again.
   expect(JSON.parse((await status()).stdout).problems).toBeOneOf([
     [`${fsck} t/broken, t/default`, chunks],
-    [`metadata is corrupt: ${shardFile(node, "broken")}: page 3 fails its checksum; ${remedy}`, `${fsck} t/default`, chunks],
+    [`metadata is corrupt: t/broken: ${shardFile(node, "broken")}: page 3 fails its checksum; ${remedy}`, `${fsck} t/default`, chunks],
   ]);
 
   mount = await TestMount.mount(node);

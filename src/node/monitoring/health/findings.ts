@@ -24,6 +24,8 @@ interface CorruptShard extends ShardName {
   fileFault: string | null;
 }
 
+const nameOf = ({ tenant, namespace }: ShardName): string => `${tenant}/${namespace}`;
+
 export class Findings {
   /** Called when a shard is first known to be corrupt, possibly within the read that has found it. */
   readonly #onCorruptShard: (tenant: string) => void;
@@ -87,12 +89,12 @@ export class Findings {
   /** Names come after the colon, where a tenant's `status` cuts a problem off. */
   get problems(): string[] {
     const all = [...this.#shards.values()];
-    const shards = all.filter(({ fileFault }) => fileFault === null).map(({ tenant, namespace }) => `${tenant}/${namespace}`);
-    const [file, ...moreFiles] = all.flatMap(({ fileFault }) => fileFault ?? []);
-    const others = moreFiles.length === 0 ? "" : ` (the node's log names ${moreFiles.length} more)`;
+    const shards = all.filter(({ fileFault }) => fileFault === null).map(nameOf);
+    const [file, ...moreFiles] = all.filter(({ fileFault }) => fileFault !== null);
+    const others = moreFiles.length === 0 ? "" : `; likewise ${moreFiles.map(nameOf).join(", ")}`;
     const tenants = [...new Set(this.chunks.map(({ tenant }) => tenant))];
     return [
-      ...(file === undefined ? [] : [`metadata is corrupt: ${file}${others}`]),
+      ...(file === undefined ? [] : [`metadata is corrupt: ${nameOf(file)}: ${file.fileFault}${others}`]),
       ...(shards.length === 0 ? [] : [`metadata is corrupt: see the node's log, and run kiseki fsck on ${shards.join(", ")}`]),
       ...(tenants.length === 0 ? [] : [`chunks are corrupt or missing: run kiseki fsck --data for tenant ${tenants.join(", ")}`]),
     ];
