@@ -16,6 +16,9 @@ const CLUSTER_REMEDY = "the node replaces it by itself while a replica with an i
 const UNREADABLE_REMEDY = "check the disk, and the owner and mode of this file and of its -wal, -sums and -journal files";
 const UNREADABLE_CODES = /^(SQLITE_(IOERR|CANTOPEN|READONLY|PERM)|EIO$|EACCES$|EISDIR$|EROFS$)/;
 
+/** This cause satisfies isCorruptFile. The log would append the message of SQLite's own error to the remedy. */
+const OF_CORRUPT_FILE = { cause: { code: "SQLITE_CORRUPT" } };
+
 /** The part of a cluster's log that matters here. */
 export interface LogRole {
   /** Whether this node writes the log. */
@@ -59,23 +62,25 @@ export class ShardFaults {
   explain(error: unknown): NodeError {
     const failure = toNodeError(error);
     if (failure instanceof ExplainedError) return failure;
-    if (failure.code === "io" && UNREADABLE_CODES.test(codeOf(failure.cause)))
-      return this.#forCaller(failure.message, this.#named(failure, `${this.#path}: ${failure.message}; ${UNREADABLE_REMEDY}`));
+    if (failure.code === "io" && UNREADABLE_CODES.test(codeOf(failure.cause))) {
+      const message = `${this.#path}: ${failure.message}; ${UNREADABLE_REMEDY}`;
+      return this.#forCaller(failure.message, new ExplainedError("io", message, { cause: failure.cause }));
+    }
     // A replica that only lags behind its log needs a new copy, but is not corrupt. An owner that does must hand its tenant over.
     if (!(this.#log?.isOwned === false ? isCorruptFile(failure) : isCorruption(failure))) return failure;
     const page = this.#badPage;
     this.#badPage = null;
     this.count++;
     this.lastFound = page === null ? failure.message : describeBadPages([page]);
-    const named = this.#named(failure, this.describe(this.lastFound));
+    const named = new ExplainedError("damaged", this.describe(this.lastFound), isCorruptFile(failure) ? OF_CORRUPT_FILE : {});
     this.#onCorrupt?.(named);
     return this.#forCaller(`the namespace's database is corrupt: ${this.lastFound}`, named);
   }
 
-  /** Reports a consequence of the corruption that explain() has returned as `cause`. @returns the error to throw */
-  consequence(what: string, cause: NodeError): NodeError {
+  /** Reports a consequence of the corruption that explain() has just found. @returns the error to throw */
+  consequence(what: string): NodeError {
     const text = `${what}: ${this.lastFound}`;
-    const named = new ExplainedError("damaged", this.describe(text), { cause });
+    const named = new ExplainedError("damaged", this.describe(text), OF_CORRUPT_FILE);
     this.#onCorrupt?.(named);
     return this.#forCaller(text, named);
   }
@@ -83,10 +88,6 @@ export class ShardFaults {
   /** Adds the path and the remedy to the description of some corruption. */
   describe(found: string): string {
     return `${this.#path}: ${found}; ${this.#log === null ? SINGLE_REMEDY : CLUSTER_REMEDY}`;
-  }
-
-  #named({ code, cause }: NodeError, message: string): NodeError {
-    return new ExplainedError(code, message, cause === undefined ? {} : { cause });
   }
 
   #forCaller(message: string, named: NodeError): NodeError {

@@ -256,7 +256,7 @@ export class ShardTransaction {
     }
     this.#reloadDrops();
     const entries = this.#journal.entriesAfter(this.#committedSeq);
-    this.#unapplied = new UnappliedDeltas(liveRows(this.sql, this.drops), entries, this.#faults.consequence(READ_ONLY, cause));
+    this.#unapplied = new UnappliedDeltas(liveRows(this.sql, this.drops), entries, this.#faults.consequence(READ_ONLY));
     if (this.#unapplied.changesSnapshots) this.#history.hideSnapshots(cause);
     this.#readOnlySinceMs = performance.now();
     this.#lastSeq = entries.at(-1)?.seq ?? this.#committedSeq;
