@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { removeSums } from "#common/sqlite/page-sums.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { SpaceCredits } from "#node/space/space-credits.ts";
@@ -68,6 +69,7 @@ test("a chunk whose reference count was too low stays referenced", async () => {
   const db = new Database(join(directory, "t/namespaces/default/shard.db"));
   db.run("UPDATE chunk_refs SET refs = 1");
   db.close();
+  removeSums(join(directory, "t/namespaces/default/shard.db"));
   engine = new SqliteEngine(directory);
   shard = await engine.open("t", "default");
   for (const ino of [5, 6]) expect(await put(ino, [])).toMatchObject({ ok: true });
