@@ -1,4 +1,5 @@
 /** Corruption keeps the last good metadata backup, and its chunks. */
+
 import { Database } from "bun:sqlite";
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -9,6 +10,7 @@ import { readCluster } from "#common/pki/cluster.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { removeSums } from "#common/sqlite/page-sums.ts";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
@@ -16,6 +18,7 @@ import { longTest } from "#test/support/long.ts";
 import { chunkOfKey } from "#test/support/stores/memory-bucket.ts";
 import { SCRIPTED_CHUNKS, ScriptedS3 } from "#test/support/stores/scripted-s3.ts";
 import { MetadataObjects } from "./metadata-objects.ts";
+import { buildDirectory, restoreMetadata } from "./restore-metadata.ts";
 
 const GC = { dryRun: false, force: false, takeStore: false, tenant: null };
 const SHARD = "tenants/t/namespaces/default/shard.db";
@@ -134,4 +137,8 @@ longTest("[BACKUP-20] without an earlier copy, a corrupt record is backed up, an
   await node.restart();
   await until(() => heldBack().length > 0);
   expect((await backup()).namespaces).toEqual([]);
+  const target = new DataDirectory(join(root, "restored"));
+  const [{ records }, authority] = [node.node.storage.safeguards, readCluster(join(node.dataDir, "pki"))];
+  const { tenants } = await buildDirectory(target, () => restoreMetadata(records, authority, target, new AbortController().signal));
+  expect(tenants).toMatchObject([{ tenant: "t", missing: ["default"] }]);
 });
