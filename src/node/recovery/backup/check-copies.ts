@@ -16,7 +16,7 @@ const OF_DATABASE = "database: ";
 export async function* problemsOfCopy(path: string, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
   let shard: SqliteShard | null = null;
   try {
-    shard = new SqliteShard(path);
+    shard = SqliteShard.openForReading(path);
     for await (const line of shard.verify(onChunk)) yield withoutPath(line, path);
   } catch (error) {
     const failure = toNodeError(error);
