@@ -100,7 +100,7 @@ const contentOf = async (shard: Pick<Shard, "get">, ino: number) => textOf((awai
 const listing = async (shard: Pick<Shard, "list">) => await shard.list(DIRECTORY, new Uint8Array(), MANY, ANY_BYTES, ANY_BYTES);
 const journals = (path: string) => journalPaths(`${path}-journal`).map((journal) => Bun.hash(readFileSync(journal)));
 
-test("[TRUST-8] a read of a bad page fails and is reported with the file, and the other records stay readable and writable", async () => {
+test("[TRUST-8, TRUST-13] a read of a bad page fails and is reported with the file, and the other records stay readable and writable", async () => {
   const page = corrupt("records", 0);
   const shard = await open();
   await commit(shard, { puts: [put(inodeKey(LAST), "before")] });
@@ -118,7 +118,7 @@ test("[TRUST-8] a read of a bad page fails and is reported with the file, and th
 });
 
 test.each(["applied", "sessions", "chunk_refs", "loose_chunks", "chunk_sums", "drops", "purges", "snapshots"])(
-  "[TRUST-8] a bad page of %s keeps no live record from being read, and verify names it and finds all chunks",
+  "[TRUST-8, TRUST-13] a bad page of %s keeps no live record from being read, and verify names it and finds all chunks",
   async (table) => {
     const page = corrupt(table, 0);
     const shard = await open();
@@ -131,7 +131,7 @@ test.each(["applied", "sessions", "chunk_refs", "loose_chunks", "chunk_sums", "d
   },
 );
 
-test("[TRUST-8] the records show that a chunk with its count on a bad page is referenced, but never that it is not", async () => {
+test("[TRUST-8, TRUST-13] the records show that a chunk with its count on a bad page is referenced, but never that it is not", async () => {
   corrupt("chunk_refs", 0);
   const shard = await open();
   const held = await Promise.all(Array.from({ length: FILES }, (_, i) => shard.holdsChunk(chunkOf(FIRST + i), 0)));
@@ -139,7 +139,7 @@ test("[TRUST-8] the records show that a chunk with its count on a bad page is re
   await expect(shard.holdsChunk(new Uint8Array(32), 0)).rejects.toMatchObject(CORRUPT);
 });
 
-test("[TRUST-8] a shard does not open if a bad page may hide a deferred delete", async () => {
+test("[TRUST-8, TRUST-13] a shard does not open if a bad page may hide a deferred delete", async () => {
   const dropping = join(top, "dropping");
   copy(intact, dropping);
   const before = await open(dropping);
@@ -151,7 +151,7 @@ test("[TRUST-8] a shard does not open if a bad page may hide a deferred delete",
   expect(() => shard.get([regionKey(FIRST, 1)])).toThrow("fails its checksum");
 });
 
-test("[TRUST-8] verify goes on behind bad pages of the records and of the counts", async () => {
+test("[TRUST-8, TRUST-13] verify goes on behind bad pages of the records and of the counts", async () => {
   const first = join(top, "first");
   corrupt("records", 1);
   copy(work, first);
@@ -167,7 +167,7 @@ test("[TRUST-8] verify goes on behind bad pages of the records and of the counts
   expect(chunks.length).toBeGreaterThan(FILES - 20);
 });
 
-test("[TRUST-8] a write that meets a bad page after its acknowledgement makes the shard read-only, and stays readable", async () => {
+test("[TRUST-8, TRUST-13] a write that meets a bad page after its acknowledgement makes the shard read-only, and stays readable", async () => {
   const page = corrupt("records", -1);
   let shard = await open();
   const outcome = await commit(shard, creation([LAST + 1]));
@@ -218,7 +218,7 @@ async function killedAfter(changes: (shard: Shard) => Promise<unknown>[]): Promi
   return { killed, applied };
 }
 
-test("[TRUST-8] every read of a read-only shard shows the deltas of its journal, and a snapshot does not", async () => {
+test("[TRUST-8, TRUST-13] every read of a read-only shard shows the deltas of its journal, and a snapshot does not", async () => {
   const append = (ino: number) => ({ puts: [{ ...put(regionKey(ino, 0), " and more"), isAppend: true }] });
   const removal = (ino: number) => ({ deletePrefixes: [inodePrefix(ino)], deletes: [nameOf(ino)], bumps: [bump(DIRECTORY, -1, 7)] });
   const deltas = [
