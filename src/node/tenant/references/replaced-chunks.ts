@@ -89,6 +89,12 @@ export class ReplacedChunks {
     }
   }
 
+  /** Call it before a collection takes over the count of these chunks. It can overtake their relocation's countGarbage. @throws NodeError */
+  async countBeforeCollection(shard: Shard, ids: readonly Uint8Array[]): Promise<void> {
+    const names = this.#needed.size === 0 ? [] : ids.map(chunkName).filter((name) => this.#needed.has(name) && !this.#garbage.has(name));
+    if (names.length > 0) await this.countGarbage(shard, names);
+  }
+
   /** The chunk was deleted, or is in use again. */
   forgetGarbage(id: Uint8Array): void {
     if (this.#garbage.size === 0) return;
