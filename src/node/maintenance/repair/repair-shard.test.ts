@@ -226,7 +226,7 @@ async function injectAndRepair(image: Image, kind: string, fault: Fault, pages: 
 }
 
 test.each(["stopped", "killed"] as const)(
-  "[CHECK-3] a fault in any kind of page of a %s node's shard costs only what the repair reports",
+  "[CHECK-3, CHECK-4] a fault in any kind of page of a %s node's shard costs only what the repair reports",
   async (name) => {
     const chance = new Chance(SEED);
     const kinds = [...pagesByKind(shardIn(images.stopped.directory))];
@@ -239,7 +239,7 @@ test.each(["stopped", "killed"] as const)(
   1_800_000,
 );
 
-test("[CHECK-3] an intact shard stays as it is, with or without its sums", async () => {
+test("[CHECK-3, CHECK-4] an intact shard stays as it is, with or without its sums", async () => {
   for (const hasSums of [true, false]) {
     load(images.stopped);
     if (!hasSums) rmSync(`${path}-sums`);
@@ -248,7 +248,7 @@ test("[CHECK-3] an intact shard stays as it is, with or without its sums", async
   }
 });
 
-test("[CHECK-3] outdated sums cost no record, and mounts then revalidate their caches", async () => {
+test("[CHECK-3, CHECK-4] outdated sums cost no record, and mounts then revalidate their caches", async () => {
   load(images.stopped);
   const sums = readFileSync(`${path}-sums`);
   readFileSync(`${shardIn(images.earlier.directory)}-sums`).copy(sums);
@@ -262,7 +262,7 @@ test("[CHECK-3] outdated sums cost no record, and mounts then revalidate their c
   database.close();
 });
 
-test("[CHECK-3] a flipped key is recovered from its row or from the index, also in a shard without sums", async () => {
+test("[CHECK-3, CHECK-4] a flipped key is recovered from its row or from the index, also in a shard without sums", async () => {
   const key = [...images.stopped.live.values()].findLast(({ link }) => link > 0)?.key as Uint8Array;
   for (const kind of ["records leaf", "sqlite_autoindex_records_1 leaf"]) {
     load(images.stopped);
@@ -279,7 +279,7 @@ test("[CHECK-3] a flipped key is recovered from its row or from the index, also 
   }
 });
 
-test("[CHECK-3] a repair that was killed before or between its renames is finished by the next one", async () => {
+test("[CHECK-3, CHECK-4] a repair that was killed before or between its renames is finished by the next one", async () => {
   load(images.stopped);
   inject(path, "zero", pagesByKind(path).get("records internal")?.[0] ?? 0, new Chance(SEED));
   const oldSums = readFileSync(`${path}-sums`);
@@ -292,7 +292,7 @@ test("[CHECK-3] a repair that was killed before or between its renames is finish
   expect(await examine(images.stopped, "")).toBe(0);
 });
 
-test("[CHECK-3] a cluster member's copy keeps its place in the log, and the operator is warned of its losses", async () => {
+test("[CHECK-3, CHECK-4] a cluster member's copy keeps its place in the log, and the operator is warned of its losses", async () => {
   load(images.stopped);
   writeFileSync(join(work, "member"), "a");
   for (const file of ["0", "1"]) rmSync(`${path}-journal-${file}`);
