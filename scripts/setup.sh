@@ -23,8 +23,8 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   rclone
   # The headers of aarch64, for the tests of constants and structs.
   gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-  # Guests with old kernels, and with RDMA in software: test/vm.
-  qemu-system-x86 qemu-system-arm xz-utils busybox-static cpio kmod zstd rdma-core ibverbs-providers librdmacm1
+  # The programs of guests with old kernels, and with RDMA in software: test/vm.
+  xz-utils busybox-static cpio kmod zstd rdma-core ibverbs-providers librdmacm1
   # A one-node Slurm cluster: test/slurm.
   slurmctld slurmd slurm-client munge procps
   # MPI-IO, parallel HDF5 and PnetCDF: test/parallel.
@@ -32,7 +32,7 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   # An object store (scripts/test-ceph), and the header of its library.
   librados-dev ceph-mon ceph-osd ceph-common radosgw uuid-runtime curl)
 # What only the tests of --long need.
-LONG_PACKAGES=(autofs samba samba-vfs-modules smbclient)
+LONG_PACKAGES=(qemu-system-x86 qemu-system-arm autofs samba samba-vfs-modules smbclient)
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "$(basename -- "$0"): $*"; exit 1; }

@@ -26,7 +26,7 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
  * These only compute, on a simulated clock, so a busy machine does not change their results. In the default run they get the CPU time that
  * the other files leave while they wait.
  */
-const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,store/store,failover/*}.test.ts"];
+const BACKGROUND = ["test/simulator/{simulator,store/store,failover/*}.test.ts"];
 const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
 /** These save CPU time. A short test does not repay Bun's slowest compiler. Go's idle threads spin, and it collects a small heap often. */
