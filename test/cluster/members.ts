@@ -22,6 +22,9 @@ const TIMEOUT_MS = 60_000;
 
 const nothing = async (): Promise<void> => undefined;
 const idleHost: ClusterHost = {
+  hasMounts: () => false,
+  haveMountsFollowed: () => true,
+  areMountsReturning: () => false,
   startOwning: nothing,
   handOver: nothing,
   follow: nothing,
@@ -41,6 +44,8 @@ export class Members implements AsyncDisposable {
   readonly complaints: string[] = [];
   /** By node: its host fails the next takeovers. */
   readonly failingHosts = new Set<string>();
+  /** The nodes that the tenant's mounts cannot reach, or null if it has no mounts. */
+  unreachable: Set<string> | null = null;
   readonly #members = new Map<string, ClusterMember>();
   readonly #databases: NodeDatabase[] = [];
 
@@ -71,7 +76,9 @@ export class Members implements AsyncDisposable {
       };
       const logger = { info: () => undefined, warn: complain, error: complain };
       const grants = { revoked: new RevokedList(directory, true), records: new GrantRecords(directory) };
-      const member = new ClusterMember({ file, node, directory, logger, ...grants }, database, { ...idleHost, startOwning });
+      const isReached = (): boolean => this.unreachable?.has(node) === false;
+      const host = { ...idleHost, startOwning, hasMounts: isReached, haveMountsFollowed: isReached };
+      const member = new ClusterMember({ file, node, directory, logger, ...grants }, database, host);
       this.#databases.push(database);
       this.#members.set(node, member);
       await this.#complete(member.start({ ca: "", cert: "", key: "" }, `${node}:1`, () => []));
@@ -87,6 +94,11 @@ export class Members implements AsyncDisposable {
     await this.pass(STEP_MS);
   }
 
+  text(key: string): string | null {
+    const [found] = this.model.store.range({ key: PREFIX + key, end: "" });
+    return found === undefined ? null : Buffer.from(found.value).toString();
+  }
+
   member(node: string): ClusterMember {
     return this.#members.get(node) as ClusterMember;
   }
@@ -100,8 +112,7 @@ export class Members implements AsyncDisposable {
     for (let passed = 0; passed < ms; passed += STEP_MS) {
       jest.advanceTimersByTime(STEP_MS);
       await new Promise((resolve) => setImmediate(resolve));
-      const [key] = this.model.store.range({ key: `${PREFIX}owner/${TENANT}`, end: "" });
-      const owner = key === undefined ? "nobody" : Buffer.from(key.value).toString();
+      const owner = this.text(`owner/${TENANT}`) ?? "nobody";
       if (this.serving.some((node) => node !== owner)) throw new Error(`${this.serving.join(" and ")} serving, but etcd names ${owner}`);
     }
   }

@@ -5,8 +5,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { Cluster } from "./cluster/cluster.ts";
-import { OTHER_TENANTS, runBalance } from "./failover/balance-run.ts";
 import { runCrowd } from "./failover/crowd-run.ts";
+import { OTHER_TENANTS, runHomes } from "./failover/homes-run.ts";
 import { runKeys } from "./failover/keys-run.ts";
 import { runUnfit } from "./failover/unfit-run.ts";
 import type { Finding, History } from "./history.ts";
@@ -25,13 +25,13 @@ Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the de
   --topology              node (default), or cluster for three nodes with etcd
   --s3                    run the nodes on a store that misbehaves, without mounts
   --scenario              crowd (many mounts return to a slow node); or, always on a cluster,
-                          unfit (nodes fail in part), balance (several tenants) or keys (key changes)
+                          unfit (nodes fail in part), homes (several tenants) or keys (key changes)
   --workloads, --faults   limit what a seed chooses from
   --keep-going            continue after a finding, and print one line for each
   --history               print every system call, fault and log line, with its virtual time in seconds
   --digests               print a hash of each history`;
 const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
-const SCENARIOS: Record<string, Plan["main"]> = { crowd: runCrowd, unfit: runUnfit, balance: runBalance, keys: runKeys };
+const SCENARIOS: Record<string, Plan["main"]> = { crowd: runCrowd, unfit: runUnfit, homes: runHomes, keys: runKeys };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;
 /** SQLite's fsyncs are real, and cost nothing there. */
@@ -75,7 +75,7 @@ function excerpt({ lines }: History, { line }: Finding): string {
 
 async function runSeeds(options: ReturnType<typeof parse>, directory: string): Promise<number> {
   const plan: Plan = {
-    site: await createSite(directory, options.scenario === "balance" ? OTHER_TENANTS : 0),
+    site: await createSite(directory, options.scenario === "homes" ? OTHER_TENANTS : 0),
     createTopology: (world) => new TOPOLOGIES[options.topology](world, options.s3),
     main: options.s3 ? (world, own) => new StoreRun(world, own).main() : (SCENARIOS[options.scenario ?? ""] ?? null),
     workloads: options.workloads?.split(",") ?? null,

@@ -5,6 +5,7 @@ import { withStoreOptions } from "../shared/options/store-options.ts";
 import type {
   ClusterImportOptions,
   ClusterInitOptions,
+  ClusterMoveOptions,
   ClusterOptions,
   ClusterRecoverOptions,
   ClusterRemoveOptions,
@@ -38,7 +39,7 @@ export function registerCluster(program: Command): void {
     });
   const withFile = (command: Command): Command => command.requiredOption("--cluster <file>", "cluster file");
   withFile(cluster.command("status"))
-    .description("Show the nodes, the tenants' owners and etcd. Exits with 1 if the cluster has a problem.")
+    .description("Show the nodes, the tenants' owners and homes, and etcd. Exits with 1 if the cluster has a problem.")
     .option("--json", "print JSON")
     .action(async (options: ClusterStatusOptions) => {
       const { clusterStatus } = await import("./manage.ts");
@@ -89,6 +90,20 @@ Example:
     .action(async (options: ClusterRecoverOptions) => {
       const { clusterRecover } = await import("./recover.ts");
       await clusterRecover(options);
+    });
+  withFile(cluster.command("move"))
+    .description("Change a tenant's home, and wait until that node serves it. The move is undone if none of its mounts follows.")
+    .argument("[tenant]")
+    .argument("[node]")
+    .option("--spread", "even out the homes of all tenants, as after adding nodes")
+    .option("--dry-run", "show the plan and change nothing")
+    .addHelpText(
+      "after",
+      "\nExamples:\n  kiseki cluster move acme b --cluster cluster.json\n  kiseki cluster move --spread --dry-run --cluster cluster.json",
+    )
+    .action(async (tenant: string | undefined, node: string | undefined, options: ClusterMoveOptions) => {
+      const { clusterMove } = await import("./move.ts");
+      await clusterMove(tenant, node, options);
     });
   withFile(cluster.command("drain"))
     .description("Move a node's tenants to other nodes. The node can then be stopped.")

@@ -1,12 +1,14 @@
 /** Implements `kiseki cluster status`, `drain` and `remove`. They talk to etcd, and need only the cluster file. */
 
+import { maxOf } from "#common/arrays.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
 import { below, Key } from "#node/cluster/layout/key-layout.ts";
 import { tenantsDependingOn } from "#node/cluster/state/holdings.ts";
-import { readKeys } from "#node/cluster/state/read-keys.ts";
+import { moveOf, unreachedNodes } from "#node/cluster/state/homes.ts";
+import { type KnownKeys, readKeys } from "#node/cluster/state/read-keys.ts";
 import { etcdState, nodeState, reportCluster, serversState, storeState } from "#node/cluster/status/report.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { columns } from "../shared/output/columns.ts";
@@ -30,13 +32,14 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
       ...report.nodes.map((node) => [node.name, node.address, nodeState(node), storeState(node), node.version, serversState(node)]),
     ]);
     say([
-      ["TENANT", "OWNER", "EPOCH", "REPLICAS", "LAG"],
-      ...report.tenants.map(({ name, owner, epoch, replicas }) => [
+      ["TENANT", "OWNER", "EPOCH", "REPLICAS", "LAG", "HOME"],
+      ...report.tenants.map(({ name, owner, home, epoch, replicas }) => [
         name,
         owner ?? "none",
         String(epoch),
         replicas.map(({ node }) => node).join(","),
         replicas.map(({ node, behind, lost }) => `${node}:${Math.max(behind, lost)}`).join(","),
+        home ?? "none",
       ]),
     ]);
     say([
@@ -48,6 +51,7 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
       const next = available > current ? `; all nodes support ${available}: run kiseki cluster upgrade` : "";
       process.stdout.write(`cluster format ${current}${next}\n`);
     }
+    for (const hint of report.hints) process.stdout.write(`${hint}\n`);
   }
   if (report.problems.length > 0) throw new CommandError(ExitStatus.failure, report.problems.join("; "));
 }
@@ -62,12 +66,38 @@ async function isRunning(etcd: EtcdClient, prefix: string, node: string): Promis
   return (await etcd.get(prefix + Key.node(node))) !== null;
 }
 
-/** Waits while tenants move, or their next owners fetch copies. @returns how many tenants still have no other owner @throws GrpcError */
+/** A tenant's next owner ends the drain if the mounts reach no other replica. @throws CommandError */
+function requireDrain(state: KnownKeys, node: string, waiting: readonly string[]): void {
+  const tenant = waiting.find((name) => unreachedNodes(state, name).length > 0);
+  if (state.text(Key.drain(node)) !== null || tenant === undefined) return;
+  const unreached = unreachedNodes(state, tenant).join(" or ");
+  throw new CommandError(
+    ExitStatus.failure,
+    `the drain of node ${node} was undone, because no mount of tenant ${tenant} followed to node ${unreached}; check that they can reach that node`,
+  );
+}
+
+/**
+ * Waits while tenants move, their mounts follow, or their next owners fetch copies.
+ * @returns how many tenants still have no other owner @throws CommandError, GrpcError
+ */
 async function untilDrained(etcd: EtcdClient, prefix: string, node: string): Promise<number> {
-  let [fewest, stalledMs, polledMs] = [Number.POSITIVE_INFINITY, 0, performance.now()];
+  let [fewest, newest, stalledMs, polledMs] = [Number.POSITIVE_INFINITY, 0, 0, performance.now()];
   const outcome = async (): Promise<number | null> => {
-    const { state } = await readKeys(etcd, prefix, [Key.tenant.below(), Key.owner.below(), Key.copying.below()]);
-    const waiting = [...state.below(Key.tenant.below())].filter(([tenant]) => (state.text(Key.owner(tenant)) ?? node) === node).length;
+    const kinds = [Key.tenant, Key.owner, Key.moving, Key.drain, Key.undone, Key.member, Key.copying];
+    const { state } = await readKeys(
+      etcd,
+      prefix,
+      kinds.map((kind) => kind.below()),
+    );
+    const tenants = [...state.below(Key.tenant.below())]
+      .map(([tenant]) => tenant)
+      .filter((tenant) => (state.text(Key.owner(tenant)) ?? node) === node || moveOf(state, tenant)?.from === node);
+    requireDrain(state, node, tenants);
+    const waiting = tenants.length;
+    // Each replica that the mounts do not reach takes its own time.
+    const changed = maxOf([0, ...tenants.map((tenant) => state.modRevision(Key.moving(tenant)))]);
+    if (changed > newest) [newest, stalledMs] = [changed, 0];
     // A copy only stops the clock, because it may fail again and again.
     if (state.below(Key.copying.below()).every(([, copy]) => copy === "")) stalledMs += performance.now() - polledMs;
     polledMs = performance.now();

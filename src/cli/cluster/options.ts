@@ -38,6 +38,11 @@ export interface ClusterStatusOptions extends ClusterOptions {
   readonly json?: boolean;
 }
 
+export interface ClusterMoveOptions extends ClusterOptions {
+  readonly spread?: boolean;
+  readonly dryRun?: boolean;
+}
+
 export interface ClusterRemoveOptions extends ClusterOptions {
   readonly force?: boolean;
 }

@@ -31,6 +31,7 @@ export const FEATURES: FeatureTable = {
   "cache-encryption": { ops: [], since: "0.6.0", description: "requiring encryption in the cache policy" },
   "kept-pools": { ops: [], since: "0.9.0", description: "forbidding kept pools in the cache policy" },
   "page-sums": { ops: [], since: "0.9.0", description: "sending the checksums of a database with its copy" },
+  homes: { ops: [], since: "0.9.0", description: "a home for each tenant" },
   "many-locks": { ops: [], since: "0.3.0", description: "more than 16,384 locks of a mount" },
   "lock-drain": { ops: [], since: "0.7.0", description: "waiting for the locks of closed files" },
   "namespace-keys": { ops: [], since: "0.3.0", description: "a data key for each namespace" },

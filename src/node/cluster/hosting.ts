@@ -1,11 +1,14 @@
 /** Connects the cluster to the storage node: opens and closes tenants on failover, and applies the log on replicas. */
 
 import { statSync } from "node:fs";
+import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { ClusterHost } from "./cluster-member.ts";
+import { FOLLOW_MS } from "./membership/moves.ts";
 
 export interface HostingParts {
   readonly engine: SqliteEngine;
@@ -23,6 +26,8 @@ export interface HostingParts {
 
 export class Hosting implements ClusterHost {
   readonly #current: () => HostingParts | null;
+  /** The active sessions that each served tenant had on its previous owner, and the performance.now() of the change. */
+  readonly #inherited = new Map<string, { readonly sessions: readonly Session[]; readonly atMs: number }>();
 
   /** `current` gives null until the node exists, which is built on the member. The member starts after that. */
   constructor(current: () => HostingParts | null) {
@@ -45,16 +50,39 @@ export class Hosting implements ClusterHost {
     tenants.set(name, tenant);
     expectReturning();
     sessions.take(tenant);
+    this.#inherited.set(name, { sessions: this.#activeSessions(name), atMs: performance.now() });
   }
 
   async handOver(name: string): Promise<void> {
     const { engine, tenants, sessions, closeConnections } = this.#parts;
     closeConnections(name, "another node serves the tenant");
     sessions.drop(name);
+    this.#inherited.delete(name);
     const tenant = tenants.get(name);
     tenants.delete(name);
     tenant?.close();
     await engine.evictTenant(name);
+  }
+
+  #activeSessions(tenant: string): Session[] {
+    return this.#parts.sessions.all.filter((session) => session.tenant === tenant && !session.isDormant);
+  }
+
+  hasMounts(tenant: string): boolean {
+    const responds = ({ meta, lastHeardMs }: Session): boolean => meta !== null && performance.now() - lastHeardMs < LEASE_MS;
+    return this.#activeSessions(tenant).some((session) => session.about.kind === "mount" && responds(session));
+  }
+
+  haveMountsFollowed(tenant: string): boolean {
+    const inherited = this.#inherited.get(tenant)?.sessions ?? [];
+    // A session counts as a command's until its client has introduced itself to this node.
+    return inherited.length === 0 || inherited.some(({ about }) => about.kind === "mount");
+  }
+
+  areMountsReturning(tenant: string): boolean {
+    const progress = this.#parts.sessions.recoveryProgress(tenant);
+    const isEarly = performance.now() - (this.#inherited.get(tenant)?.atMs ?? 0) < FOLLOW_MS;
+    return progress !== null && (progress.returned > 0 || isEarly);
   }
 
   async follow(tenant: string, namespace: string): Promise<void> {

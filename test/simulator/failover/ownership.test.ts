@@ -18,9 +18,9 @@ longTest("[CLUSTER-34, CLUSTER-35] a healthy owner keeps its tenant", () =>
 test("[CLUSTER-16, CLUSTER-17] a partial fault only pauses applications, and ownership settles", () =>
   expectNoFindings(IS_LONG ? 40 : 1, "--scenario", "unfit"));
 
-test("[CLUSTER-18] tenants are balanced after a rolling restart", () =>
-  expectNoFindings(IS_LONG ? 10 : 1, "--scenario", "balance", "--faults", "rolling-restart"));
+test("[CLUSTER-18] tenants return home after a rolling restart", () =>
+  expectNoFindings(IS_LONG ? 10 : 1, "--scenario", "homes", "--faults", "rolling-restart"));
 
-longTest("tenants leave an unfit node, and are balanced after it has recovered", () =>
-  expectNoFindings(10, "--scenario", "balance", "--faults", "data-network,hung-disk,no-store"),
+longTest("tenants leave an unfit node, and return after it has recovered", () =>
+  expectNoFindings(10, "--scenario", "homes", "--faults", "data-network,hung-disk,no-store"),
 );

@@ -59,6 +59,12 @@ export const Key = {
   owner: keyKind("owner", "TENANT"),
   /** The node that should claim the tenant next. */
   successor: keyKind("successor", "TENANT"),
+  /** The node to which the tenant returns. Nodes of 0.8.0 ignore this key and the next two, so they need no cluster format. */
+  home: keyKind("home", "TENANT"),
+  /** The tenant's voluntary move, until its next owner serves it and a mount has followed. */
+  moving: keyKind("moving", "TENANT"),
+  /** The nodes to which the tenant's mounts did not follow, separated by spaces. */
+  undone: keyKind("undone", "TENANT"),
   /** The tenant exists. */
   tenant: keyKind("tenant", "TENANT"),
   /** The data directory that the tenant is being imported from. */

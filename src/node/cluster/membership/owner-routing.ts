@@ -10,7 +10,8 @@ import type { EtcdWriter } from "../layout/etcd-writer.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { Routing } from "../member.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
-import type { Balancer } from "./balancer.ts";
+import type { Homes } from "./homes.ts";
+import type { Moves } from "./moves.ts";
 import type { Ownership } from "./ownership.ts";
 import type { Successors } from "./successors.ts";
 
@@ -21,7 +22,8 @@ export interface OwnerRoutingOptions {
   readonly ownership: Ownership;
   readonly prefix: string;
   readonly fitness: Fitness;
-  readonly balancer: Balancer;
+  readonly homes: Homes;
+  readonly moves: Moves;
   readonly successors: Successors;
   readonly onRequest: (tenant: string) => void;
   readonly replicasOf: (tenant: string) => string[];
@@ -40,6 +42,10 @@ export class OwnerRouting implements Routing {
 
   isLeaving(tenant: string): boolean {
     return this.#options.ownership.isLeaving(tenant);
+  }
+
+  awaitsMounts(tenant: string): boolean {
+    return this.#options.moves.awaitsMounts(tenant);
   }
 
   settled(tenant: string): Promise<void> | null {
@@ -90,16 +96,17 @@ export class OwnerRouting implements Routing {
   }
 
   /**
-   * Leaves a new tenant to the replica that owns the fewest. Otherwise it claims the ownerless tenant if this node is a replica, or else
+   * Gives a new tenant a home, and leaves it to that node. Otherwise it claims the ownerless tenant if this node is a replica, or else
    * announces it to its replicas. @throws GrpcError
    */
   async #findOwner(tenant: string): Promise<void> {
-    const { node, prefix, state, writer, ownership, balancer, successors, replicasOf } = this.#options;
+    const { node, prefix, state, writer, ownership, homes, successors, replicasOf } = this.#options;
     const key = Key.tenant(tenant);
-    const first = state.text(key) === null && successors.of(tenant) === null ? balancer.firstOwner(tenant) : null;
-    if (first !== null) successors.note(tenant, first);
-    if (first !== null && first !== node) {
+    const first = state.text(key) === null && successors.of(tenant) === null ? homes.firstHome(tenant) : null;
+    if (first !== null) {
+      successors.note(tenant, first);
       const changes = [
+        { put: Key.home(tenant), value: first },
         { put: Key.successor(tenant), value: first },
         { put: key, value: "" },
       ];

@@ -30,16 +30,15 @@ export class Successors {
     return named !== undefined && performance.now() < named.untilMs && this.#state.text(Key.node(named.node)) !== null ? named.node : null;
   }
 
-  /** Whether some tenant is on its way to a successor. */
-  get isAnyPending(): boolean {
-    return this.#named.keys().some((tenant) => this.of(tenant) !== null);
+  /** The tenants that are on their way to a successor. */
+  get pending(): [tenant: string, node: string][] {
+    return [...this.#named].flatMap(([tenant, { node }]) => (this.of(tenant) === null ? [] : [[tenant, node]]));
   }
 
   /** The node with the fewest tenants, counting those on their way to it. The first wins a tie. */
   leastLoaded(nodes: readonly string[]): string | null {
     if (nodes.length === 0) return null;
-    const owners = new Map(this.#state.below(Key.owner.below()));
-    for (const tenant of this.#named.keys()) owners.set(tenant, this.of(tenant) ?? owners.get(tenant) ?? "");
+    const owners = new Map([...this.#state.below(Key.owner.below()), ...this.pending]);
     const owned = Map.groupBy(owners.values(), (owner) => owner);
     const loadOf = (node: string): number => owned.get(node)?.length ?? 0;
     return nodes.reduce((least, node) => (loadOf(node) < loadOf(least) ? node : least));

@@ -26,7 +26,7 @@ const healthSchema = z.object({
   hasClients: z.boolean(),
   /** During a network fault, the owners whose clients come to this node: itself, or those it redirects to. kiseki 0.8.0 omits it. */
   wantedOwners: z.array(z.string()).optional(),
-  /** Whether the node was unfit too recently to get tenants for the sake of balance. */
+  /** Whether the node was unfit too recently for its tenants to return. */
   isOnProbation: z.boolean(),
 });
 export type NodeHealth = z.infer<typeof healthSchema>;

@@ -1,4 +1,4 @@
-/** One run with several tenants on a cluster. They must spread over the nodes, also after a rolling restart, and then stay where they are. */
+/** One run with several tenants on a cluster. They must spread over the nodes, return home after a fault, and then stay there. */
 import { Cluster } from "../cluster/cluster.ts";
 import { type Plan, START_TIMEOUT_MS, select } from "../run.ts";
 import { stream } from "../runtime/random.ts";
@@ -9,16 +9,14 @@ import { OwnerChanges } from "./owner-changes.ts";
 import { PARTIAL_FAULTS } from "./partial-faults.ts";
 import { startSite } from "./steps.ts";
 
-/** Nine tenants in all, of which a node may own four. That is the proportion of 20 in 45. */
+/** Nine tenants in all. */
 export const OTHER_TENANTS = 8;
-const OWNED_MAX = 4;
+const SHARE = 3;
 /** The nodes move one tenant at a time, and avoid a node that was unfit a short while ago. */
-const BALANCING_MAX_MS = 900_000;
+const RETURN_MAX_MS = 900_000;
 const POLL_MS = 1_000;
 /** The replicas get their copies of a new tenant within this time. */
 const COPYING_MS = 10_000;
-/** From a tolerable balance to the last move. */
-const LAST_MOVES_MS = 70_000;
 /** An operator's pause between the restarts of two nodes. */
 const RESTART_PAUSE_MS = [3_000, 15_000] as const;
 /** Long enough for a node to yield all its tenants. */
@@ -58,14 +56,13 @@ function ownersOf({ site }: World, cluster: Cluster): (string | null)[] {
   return [site.tenant, ...site.otherTenants.keys()].map((tenant) => cluster.ownerOf(tenant));
 }
 
-/** Waits up to `withinMs` for every tenant to have an owner, and for no node to own too many. */
-async function checkBalance(world: World, cluster: Cluster, withinMs: number): Promise<void> {
+/** Waits up to `withinMs` for every tenant to be owned by its entry in `homes`. */
+async function checkAtHome(world: World, cluster: Cluster, homes: readonly (string | null)[], withinMs: number): Promise<void> {
   for (let waitedMs = 0; ; waitedMs += POLL_MS) {
     const owners = ownersOf(world, cluster);
-    const counts = cluster.nodes.map(({ name }) => owners.filter((owner) => owner === name).length);
-    const text = `the nodes own ${counts.join(", ")} of ${owners.length} tenants`;
-    if (!owners.includes(null) && counts.every((count) => count <= OWNED_MAX)) return world.history.note("checker", text);
-    if (waitedMs >= withinMs) return world.history.find("tenants are not balanced", text);
+    const text = `the owners are ${owners.join(", ")}, and the homes ${homes.join(", ")}`;
+    if (Bun.deepEquals(owners, homes)) return world.history.note("checker", text);
+    if (waitedMs >= withinMs) return world.history.find("tenants are not at home", text);
     await sleep(POLL_MS);
   }
 }
@@ -75,23 +72,24 @@ async function useTenants(world: World): Promise<void> {
     await world.asOperator((client) => client.call("statfs", { ns: "default" }), { tls, timeoutMs: START_TIMEOUT_MS });
 }
 
-export async function runBalance(world: World, plan: Plan): Promise<void> {
+export async function runHomes(world: World, plan: Plan): Promise<void> {
   const [name, upset] = stream("swarm").pick(select(UPSETS, plan.faults));
   new SimulatedS3(world.history, world.network);
   const cluster = new Cluster(world, true);
   await startSite(world, cluster, 0);
   await useTenants(world);
   await sleep(COPYING_MS);
-  await checkBalance(world, cluster, BALANCING_MAX_MS);
+  const homes = ownersOf(world, cluster);
+  if (cluster.nodes.some(({ name }) => homes.filter((home) => home === name).length !== SHARE))
+    world.history.find("new tenants are not spread", homes.join(", "));
 
   const changes = new OwnerChanges(world.history, cluster);
   world.history.note("FAULT", name);
   const struckNodes = await upset(world, cluster);
-  await checkBalance(world, cluster, BALANCING_MAX_MS);
-  await sleep(LAST_MOVES_MS);
-  // A tenant may leave each of those nodes, and then move once for the balance.
-  changes.checkAtMost(struckNodes + 1, "a tenant is passed back and forth");
+  await checkAtHome(world, cluster, homes, RETURN_MAX_MS);
+  // A tenant may leave each of those nodes, and return home after each.
+  changes.checkAtMost(2 * struckNodes, "a tenant is passed back and forth");
   await changes.checkSettled();
-  await checkBalance(world, cluster, 0);
+  await checkAtHome(world, cluster, homes, 0);
   await useTenants(world);
 }
