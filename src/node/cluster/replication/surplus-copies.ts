@@ -55,6 +55,8 @@ export class SurplusCopies {
     const { node, state, logs, replicasOf } = this.#options;
     const replicas = replicasOf(tenant);
     if (replicas.includes(node) || (state.text(Key.owner(tenant)) ?? node) === node) return false;
+    // A move that is undone needs this copy.
+    if (state.text(Key.moving(tenant)) !== null) return false;
     const namespaces = logs.namespaces(tenant);
     return replicas.every((replica) => canOwnIntact(state, replica, tenant, namespaces));
   }
