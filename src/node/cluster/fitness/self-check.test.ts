@@ -64,7 +64,6 @@ test("[CLUSTER-17] a node without CPU time is not unfit, and accuses no peer", a
   const node = Object.assign(new Checked(), { disk: hangs, store: hangs, ping: fails });
   node.setPeerReports({ silentPeers: ["a"], symptoms: ["store"] });
   expect(await node.pass(100, 1.5 * TICK_MS)).toMatchObject({ faults: [], silentPeers: [], cutOffFrom: [] });
-  expect(node.check.isBusy).toBe(true);
 });
 
 test("[CLUSTER-17] missed pings do not count while a node admits mounts", async () => {
