@@ -39,6 +39,8 @@ test("[CLUSTER-25] a move that no mount follows is undone with its home, and a l
   expect([members.text(HOME), members.text(UNDONE)]).toEqual([owner, walled]);
   await members.write(`drain/${owner}`);
   expect(await journey(members, owner)).toEqual([open]);
+  await members.write(`member/${walled}`, null);
+  await members.until(() => members.text(UNDONE) === null);
 });
 
 test("[CLUSTER-25] a drain tries each replica once, and is then undone", async () => {

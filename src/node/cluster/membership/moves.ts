@@ -88,9 +88,9 @@ export class Moves {
     const epoch = state.modRevision(Key.owner(tenant));
     const move = moveOf(state, tenant);
     if (move === null) {
-      // A failover has shown that the mounts reach this node by now.
-      if (unreachedNodes(state, tenant).includes(node) && host.hasMounts(tenant))
-        await this.#write(tenant, epoch, [{ remove: Key.undone(tenant) }]);
+      // The record of an undone move is obsolete once the mounts reach that node after a failover, or the node was removed.
+      const isObsolete = (): boolean => unreachedNodes(state, tenant).every((other) => other === node && host.hasMounts(tenant));
+      if (state.text(Key.undone(tenant)) !== null && isObsolete()) await this.#write(tenant, epoch, [{ remove: Key.undone(tenant) }]);
     } else if (move.epoch !== epoch) await this.#receive(tenant, epoch, move);
     else if (move.to !== null) await ownership.moveTo(tenant, move.to);
   }
