@@ -64,7 +64,7 @@ test(
       return status === 1 && stderr === `kiseki: node ${owner} does not run\n`;
     }, "status to say who is missing, and nothing else");
     const { stdout } = await run(KISEKI, ["cluster", "status", "--cluster", cluster.file]);
-    expect(stdout).toMatch(new RegExp(`LAG\\nt .*${owner}:1`));
+    expect(stdout).toMatch(new RegExp(`LAG +HOME\\nt .*${owner}:1`));
     await cluster.node(owner).restart();
     await cluster.untilHealthy();
   },
