@@ -96,6 +96,8 @@ test(
       await cluster.node(victim).restart();
       await cluster.untilHealthy();
     }
+    // The tenant would otherwise return home later, which fails a verification that is starting.
+    await cluster.command("move", "t", owner);
     await copy(4);
     await copy(5);
     await runOk("sh", ["-c", `cd "${mount.path}" && rm 0 1 2`]);
