@@ -85,7 +85,7 @@ longTest("an owner that receives packets and can send none yields", () => cutOff
 longTest("of two nodes, an owner without its data network yields", () => cutOff(["a", "b"], true, false));
 longTest("of two nodes, the owner stays when the replica loses its data network", () => cutOff(["a", "b"], false, false));
 
-longTest("[CLUSTER-35] an outvoted owner stays while it has all the mounts, and yields once one cannot reach it", async () => {
+longTest("[CLUSTER-28] an outvoted owner stays while it has all the mounts, and yields once one cannot reach it", async () => {
   const network = await TestNetwork.create([...NODES, "etcd", "client"]);
   const hosts = NODES.map((name) => network.host(name));
   const cluster = await TestCluster.start({ hosts, etcd: { members: 1, hosts: [network.host("etcd")] }, init: LONG_LEASE });

@@ -21,7 +21,7 @@ test.each<[string, Lookup[], string, number]>([
   ["is slow", [takes5s, hangs], "passed after 5 s", 6],
   ["refuses all requests", [fails], "AccessDenied after 0 s", 3],
   ["is silent", [hangs], "waiting", 12],
-])("[CLUSTER-34] the check of a store that %s", async (_, lookups, expected, requests) => {
+])("[CLUSTER-27] the check of a store that %s", async (_, lookups, expected, requests) => {
   const ids = new Set<string>();
   const exists = (id: Uint8Array): Promise<boolean> => lookups[Math.min(ids.add(id.toHex()).size, lookups.length) - 1]();
   let [outcome, seconds] = ["waiting", 0];

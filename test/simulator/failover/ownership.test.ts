@@ -11,7 +11,7 @@ async function expectNoFindings(seeds: number, ...options: string[]): Promise<vo
   expect(result).toEqual({ status: 0, output: `${seeds} seeds from ${SEED}, 0 with findings\n` });
 }
 
-longTest("[CLUSTER-34, CLUSTER-35] a healthy owner keeps its tenant", () =>
+longTest("[CLUSTER-27, CLUSTER-28] a healthy owner keeps its tenant", () =>
   expectNoFindings(10, "--scenario", "unfit", "--faults", "replica-uplinks,data-network:blips"),
 );
 

@@ -4,7 +4,7 @@ import { StorePresence } from "./store-presence.ts";
 beforeEach(() => jest.useFakeTimers());
 afterEach(() => jest.useRealTimers());
 
-test("[CLUSTER-34] a lost read of the mark stalls the store's requests for only a second", async () => {
+test("[CLUSTER-27] a lost read of the mark stalls the store's requests for only a second", async () => {
   let reads = 0;
   const presence = new StorePresence(() => (++reads === 1 ? new Promise(() => undefined) : Promise.resolve()));
   const waiting = Promise.all([presence.requireRecent(), presence.requireRecent()]);

@@ -31,7 +31,7 @@ test.each<[string, Partial<NodeHealth>, Partial<NodeHealth>, boolean]>([
   ["has no clients", { wantedOwners: [] }, { wantedOwners: [] }, true],
   ["has clients, and b of 0.8.0 has none", { wantedOwners: ["a"] }, {}, false],
   ["has clients, and so has b of 0.8.0", { wantedOwners: ["a"] }, { hasClients: true }, true],
-])("[CLUSTER-35] an outvoted node that %s", (_, a, b, isolated) => {
+])("[CLUSTER-28] an outvoted node that %s", (_, a, b, isolated) => {
   const health = new Map([
     ["a", { ...FIT, silentPeers: ["b", "c"], ...a }],
     ["b", { ...FIT, silentPeers: ["a"], ...b }],

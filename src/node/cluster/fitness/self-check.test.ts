@@ -76,7 +76,7 @@ test("[CLUSTER-17] missed pings do not count while a node admits mounts", async 
   expect(await node.pass(3)).toMatchObject({ faults: ["network"], cutOffFrom: ["b", "c"] });
 });
 
-test("[CLUSTER-35] only recent requests during a network fault show where the clients are", async () => {
+test("[CLUSTER-28] only recent requests during a network fault show where the clients are", async () => {
   const node = new Checked();
   node.check.network.noteClientRequest("own");
   expect((await node.pass(1)).wantedOwners).toEqual([]);
@@ -89,7 +89,7 @@ test("[CLUSTER-35] only recent requests during a network fault show where the cl
   expect((await node.pass(1)).wantedOwners).toEqual([]);
 });
 
-test("[CLUSTER-35] a node that still reaches its accusers reports its clients too", async () => {
+test("[CLUSTER-28] a node that still reaches its accusers reports its clients too", async () => {
   const node = new Checked();
   node.setPeerReports({ silentPeers: ["a"] });
   node.check.network.noteClientRequest("own");
