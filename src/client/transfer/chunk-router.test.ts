@@ -17,6 +17,7 @@ let log: string[];
 let faults: Map<string, Error | "hangs">;
 let unreachable: Set<string>;
 let asked: string[];
+let isOwnerOvertaken: boolean;
 /** The time until a server responds. */
 let delayMs: (address: string) => number;
 
@@ -29,11 +30,13 @@ function start(servers: number): string[] {
 beforeEach(() => {
   jest.useFakeTimers();
   delayMs = () => 0;
+  isOwnerOvertaken = false;
   [counts, log, faults, unreachable, asked] = [new TransferCounts(), [], new Map(), new Set(), []];
   router = new ChunkRouter({
     workers: 4,
     sessionId: new Uint8Array(16).fill(1),
     counts,
+    isOwnerOvertaken: () => isOwnerOvertaken,
     probe: async (address) => !unreachable.has(address),
     drop: () => {},
     log: (line) => log.push(line),
@@ -300,7 +303,7 @@ test("concurrent transfers count as one stall, their wait for a Worker does not 
   const put = () =>
     router.run(transferOf(null), TIMEOUT_MS, async ({ server }, _, onDequeued) => {
       await sleep(3_000);
-      onDequeued?.();
+      onDequeued?.(TIMEOUT_MS);
       await sleep(server === slow ? 3_000 : 100);
       return server;
     });

@@ -29,6 +29,8 @@ export interface ThreadContext {
   readonly fabric: ThreadFabric | null;
   /** Logs a failed first connection to the owner. */
   readonly log: TransferLog;
+  /** See TransferWaits.noteProgress. */
+  readonly onProgress: (waitedMs: number) => void;
 }
 
 /** A chunk waits this long for the connection to its server. It covers one lost SYN, which Linux repeats after a second. */
@@ -85,11 +87,11 @@ export class ServerConnection {
 
   /** See ChunkNode. */
   put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac: BodyMac | null): Promise<Uint8Array | null> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const startMs = performance.now();
     return this.#use(async ({ client, rdma }) => {
       let response = rdma === null ? null : await rdma.put(id, sealed, fabricMs(timeoutMs), mac);
       if (response === null) {
-        ({ response } = await client.call("chunkPut", { id }, { body: [sealed], timeoutMs: deadlineMs - performance.now() }));
+        ({ response } = await client.call("chunkPut", { id }, { body: [sealed], timeoutMs: tlsMs(timeoutMs, startMs) }));
         this.#countTls(sealed.length);
       }
       // A copy, because a view would take its whole frame to the main thread.
@@ -99,12 +101,12 @@ export class ServerConnection {
 
   /** See ChunkNode. */
   get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, isStream: boolean): Promise<number> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const startMs = performance.now();
     return this.#use(async ({ client, rdma }) => {
       const totalBytes = rdma === null ? null : await rdma.get(id, offset, into, fabricMs(timeoutMs), isStream);
       if (totalBytes !== null) return totalBytes;
       const request = { id, offset, length: into.length, isStream };
-      const { response } = await client.call("chunkGet", request, { bodyInto: into, timeoutMs: deadlineMs - performance.now() });
+      const { response } = await client.call("chunkGet", request, { bodyInto: into, timeoutMs: tlsMs(timeoutMs, startMs) });
       this.#countTls(into.length);
       return response.totalBytes;
     });
@@ -130,12 +132,13 @@ export class ServerConnection {
   }
 
   #open(): Link {
-    const { settings, fabric, log } = this.#thread;
+    const { settings, fabric, log, onProgress } = this.#thread;
     const address = this.#address;
     const isOwner = address === null;
     const client = new NodeClient({
       ...clientOptions(settings, address),
       isAlive: address === null ? undefined : () => probeServer(settings, address, link.ended.signal),
+      onTransferProgress: onProgress,
       onState: (state, { reason = "" }) => {
         if (state === "connected") {
           link.rdma?.connected();
@@ -179,6 +182,11 @@ export class ServerConnection {
     this.#closing.add(closing);
   }
 
+  /** Applies a verdict of TransferWaits. */
+  setMoving(isMoving: boolean): void {
+    if (this.#link !== null) this.#link.client.progress.movedAtMs = isMoving ? performance.now() : Number.NEGATIVE_INFINITY;
+  }
+
   /** Closes the connection. Its transfers fail as "aborted", which blames no server. */
   drop(why: string): void {
     if (this.#link !== null) this.#end(this.#link, new TransportError("aborted", why));
@@ -200,6 +208,11 @@ export class ServerConnection {
 /** Leaves half the time for the fallback to TLS. */
 function fabricMs(timeoutMs: number): number {
   return timeoutMs / 2;
+}
+
+/** The time that is left for TLS. The fabric has exceeded its half only if the transfer was making progress. */
+function tlsMs(timeoutMs: number, startMs: number): number {
+  return timeoutMs - Math.min(performance.now() - startMs, fabricMs(timeoutMs));
 }
 
 function clientOptions({ rdma: _, idleMs: __, ...settings }: NodeSettings, address: string | null): NodeClientOptions {

@@ -19,7 +19,7 @@ const SLOW_MIN_MS = 400;
 /** A slow transfer takes this many times as long as the recent worst of half the other servers. Uneven load stays below that. */
 const SLOW_FACTOR = 4;
 /** The weight of a server's worst time after each further transfer. It outlasts a dozen cache hits between two misses. */
-const WORST_DECAY = 0.9;
+export const WORST_DECAY = 0.9;
 /** A server is avoided after this many slow transfers. Concurrent ones count once, so that a single stall moves no chunk. */
 const STRIKES_MAX = 3;
 /** This many normal transfers in a row clear a server. Fewer could all be cache hits. */

@@ -40,6 +40,7 @@ export const FEATURES: FeatureTable = {
   "chunk-references": { ops: ["chunkReferences"], since: "0.6.0", description: "counting the references of chunks" },
   relocations: { ops: ["spareBorrow", "spareRecall"], since: "0.7.0", description: "lending spare space to background work" },
   "stream-hints": { ops: [], since: "0.6.0", description: "telling streams from random reads" },
+  "transfer-progress": { ops: ["transferProgress"], since: "0.9.0", description: "telling that a queue of transfers advances" },
   "chunk-servers": { ops: ["chunkServers"], since: "0.4.0", description: "listing its chunk servers" },
   "chunk-fabrics": { ops: [], since: "0.4.0", description: "fabrics on chunk-only connections" },
   "chunk-peers": {

@@ -9,13 +9,15 @@ beforeEach(() => jest.useFakeTimers());
 afterEach(() => jest.useRealTimers());
 
 /** Seconds until a flush that never completes is abandoned; at most an hour. */
-async function secondsWaited(mode: WaitMode, stop = new AbortController().signal): Promise<number> {
+async function secondsWaited(mode: WaitMode, stop = new AbortController().signal, movingS = 0): Promise<number> {
   const node = { connected: false, leaseValidUntilMs: 0, lastResponseAtMs: 0, stalledCommit: null, connections: 1, lostSessions: 0 };
   const wait = new NodeWait(mode, 300_000, { hasGivenUp: false, leftMs: 0 }, node);
-  const flushed = finalFlush(new Promise(() => {}), wait, stop);
+  const transfer = { movedAtMs: Number.NEGATIVE_INFINITY };
+  const flushed = finalFlush(new Promise(() => {}), wait, transfer, stop);
   flushed.catch(() => {});
   let seconds = 0;
   for (; seconds < HOUR_S && Bun.peek.status(flushed) === "pending"; seconds++) {
+    if (seconds < movingS) transfer.movedAtMs = performance.now() + 1_000;
     jest.advanceTimersByTime(1_000);
     await new Promise((resolve) => setImmediate(resolve));
   }
@@ -27,4 +29,5 @@ test("[SHARE-6] after an unmount, unflushed changes wait for the node as long as
   expect(await secondsWaited({ kind: "default" })).toBe(300);
   expect(await secondsWaited({ kind: "hard" }, AbortSignal.abort())).toBe(30);
   expect(await secondsWaited({ kind: "hard" })).toBe(HOUR_S);
+  expect(await secondsWaited({ kind: "soft", timeoutMs: 30_000 }, undefined, 100)).toBe(130);
 });

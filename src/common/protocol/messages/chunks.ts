@@ -85,6 +85,9 @@ const rdmaBody = struct({
 /** A body in the client's memory. */
 export type RdmaBody = TypeOf<typeof rdmaBody>;
 
+/** The requests that move a chunk's bytes. */
+export const TRANSFER_OPS: ReadonlySet<string> = new Set<keyof typeof CHUNK_OPS>(["chunkPut", "chunkGet", "rdmaPut", "rdmaGet"]);
+
 export const CHUNK_OPS = {
   /**
    * The body is the encrypted chunk. It is held until the session commits a record that references it, or releases it. Without a session,
@@ -97,6 +100,12 @@ export const CHUNK_OPS = {
    * "stream-hints", and tells whether the client expects to read the rest of the chunk.
    */
   chunkGet: operation(51, { id: chunkId, offset, length, isStream: optional(flag) }, { totalBytes: offset }),
+  /**
+   * Node to client, while its requests wait. The client sends no response. `longestMs` is the duration of the longest transfer, of any
+   * client, that the process has completed since the last notice, or 0. `hasMoved`: the request that the process is reading from this
+   * connection has gained bytes, or has advanced in the queue for memory.
+   */
+  transferProgress: operation(58, { longestMs: count, hasMoved: flag }, {}),
   /** Releases uploads that the session will not commit. Each occurrence of an id releases one put. */
   chunkRelease: operation(52, { ids: list(chunkId, CHUNK_RELEASE_MAX) }, {}),
   /** Holds the chunk for the session, as chunkPut does. If `isStored` is false, the receipt is invalid: upload the chunk here. */

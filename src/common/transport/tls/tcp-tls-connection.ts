@@ -17,7 +17,7 @@ const RECORD_BYTES = 16 * 1024;
  */
 const TICK_BUDGET_BYTES = 128 * 1024;
 const TICK_CONNECTION_BYTES = JOIN_BYTES;
-/** A peer that accepts no queued bytes for this long counts as dead. */
+/** A client that accepts no queued bytes for this long counts as dead. A busy node may take longer, so its clients rely on heartbeats. */
 const WRITE_STALL_MS = 30_000;
 /** close() gives the queue and the peer this long before the socket is cut. */
 const CLOSE_FLUSH_MS = 2_000;
@@ -265,7 +265,7 @@ export class TlsConnection implements Connection {
   }
 
   #watchStall(): void {
-    if (this.#stallTimer !== null) return;
+    if (!this.#isServed || this.#stallTimer !== null) return;
     const writtenBytes = this.#writtenBytes;
     this.#stallTimer = setTimeout(() => {
       this.#stallTimer = null;
