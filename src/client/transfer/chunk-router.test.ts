@@ -211,13 +211,22 @@ test("over_quota pauses uploads to a server only if the owner disagrees, and at 
   expect(log).toEqual([]);
 });
 
-test("a server's failure after the deadline is a timeout, which a waiting mount retries", async () => {
+test("[TRANSFER-1] a transfer whose server dies after a long queue has its whole timeout for the next server", async () => {
   start(3);
-  const frozen = router.run(transferOf(null), TIMEOUT_MS, async () => {
-    await pass(TIMEOUT_MS);
+  const left: number[] = [];
+  await router.run(transferOf(null), TIMEOUT_MS, async (_, leftMs) => {
+    if (left.push(leftMs) > 1) return;
+    await pass(2 * TIMEOUT_MS);
     throw new TransportError("unreachable", "the node is silent");
   });
-  expect(await frozen.catch(({ kind, message }) => [kind, message])).toEqual(["timeout", "the node is silent"]);
+  expect(left).toEqual([TIMEOUT_MS, TIMEOUT_MS]);
+});
+
+test("[TRANSFER-2] if no server responds, all attempts together take the timeout", async () => {
+  for (const server of [...start(6), OWNER]) faults.set(server, "hangs");
+  const startMs = performance.now();
+  await expect(transfer(null)).rejects.toThrow("no response");
+  expect(performance.now() - startMs).toBeCloseTo(TIMEOUT_MS, -1);
 });
 
 /** Three nodes without child processes. Returns their names as transfer() does. */
@@ -343,6 +352,14 @@ test("the retry of a timeout at the owner goes to another server", async () => {
   const id = IDS[(await all(IDS)).indexOf(OWNER)];
   faults.set(OWNER, "hangs");
   await expect(transfer(id)).rejects.toThrow("no response");
+  expect(await transfer(id)).not.toBe(OWNER);
+});
+
+test("[TRANSFER-2] a timeout at the owner fails nothing if other nodes are faster", async () => {
+  startNodes();
+  const id = IDS[(await all(IDS)).indexOf(OWNER)];
+  faults.set(OWNER, "hangs");
+  isOwnerOvertaken = true;
   expect(await transfer(id)).not.toBe(OWNER);
 });
 

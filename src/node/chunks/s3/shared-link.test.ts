@@ -56,8 +56,17 @@ test("a transfer that hangs expires in real time once the others are done", () =
   const [hanging, other] = [start(link), start(link)];
   jest.advanceTimersByTime(4_000);
   expect(other.end(true)).toBeCloseTo(2_000);
-  jest.advanceTimersByTime(9_500);
+  jest.advanceTimersByTime(11_500);
   expect(hanging.timeouts).toBe(0);
   jest.advanceTimersByTime(1_000);
   expect([hanging.timeouts, other.timeouts]).toEqual([1, 0]);
+});
+
+test("[TRANSFER-1] no transfer expires while the store works through a queue that other processes share", () => {
+  const { transfers, expired } = startSixteen();
+  for (const transfer of transfers) {
+    jest.advanceTimersByTime(TIMEOUT_MS - 1_000);
+    transfer.end(true);
+  }
+  expect(expired()).toBe(0);
 });
