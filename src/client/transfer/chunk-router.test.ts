@@ -17,7 +17,9 @@ let log: string[];
 let faults: Map<string, Error | "hangs">;
 let unreachable: Set<string>;
 let asked: string[];
-let isOwnerOvertaken: boolean;
+let isOvertaken: boolean;
+let isMoving: boolean;
+let dropped: string[];
 /** The time until a server responds. */
 let delayMs: (address: string) => number;
 
@@ -30,15 +32,15 @@ function start(servers: number): string[] {
 beforeEach(() => {
   jest.useFakeTimers();
   delayMs = () => 0;
-  isOwnerOvertaken = false;
+  [isOvertaken, isMoving, dropped] = [false, false, []];
   [counts, log, faults, unreachable, asked] = [new TransferCounts(), [], new Map(), new Set(), []];
   router = new ChunkRouter({
     workers: 4,
     sessionId: new Uint8Array(16).fill(1),
     counts,
-    isOwnerOvertaken: () => isOwnerOvertaken,
+    waits: { isOvertaken: () => isOvertaken, isMoving: () => isMoving },
     probe: async (address) => !unreachable.has(address),
-    drop: () => {},
+    drop: (address) => dropped.push(address),
     log: (line) => log.push(line),
   });
 });
@@ -222,6 +224,14 @@ test("[TRANSFER-1] a transfer whose server dies after a long queue has its whole
   expect(left).toEqual([TIMEOUT_MS, TIMEOUT_MS]);
 });
 
+test.each([false, true])("[TRANSFER-1] a failed connection ends the server's other transfers unless they move (%p)", async (moves) => {
+  const [server] = start(2);
+  isMoving = moves;
+  kill(server);
+  await puts(2);
+  expect(dropped).toEqual(moves ? [] : [server]);
+});
+
 test("[TRANSFER-2] if no server responds, all attempts together take the timeout", async () => {
   for (const server of [...start(6), OWNER]) faults.set(server, "hangs");
   const startMs = performance.now();
@@ -359,7 +369,7 @@ test("[TRANSFER-2] a timeout at the owner fails nothing if other nodes are faste
   startNodes();
   const id = IDS[(await all(IDS)).indexOf(OWNER)];
   faults.set(OWNER, "hangs");
-  isOwnerOvertaken = true;
+  isOvertaken = true;
   expect(await transfer(id)).not.toBe(OWNER);
 });
 

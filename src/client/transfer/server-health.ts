@@ -92,14 +92,14 @@ export class ServerHealth {
     this.#failedInRow = 0;
   }
 
-  /** Skips a server that has failed. Of concurrent failures, only the first counts. */
-  failed(server: ServerState, why: string): void {
+  /** Skips a server that has failed. Of concurrent failures, only the first counts. With `keepsTransfers`, those in flight stay. */
+  failed(server: ServerState, why: string, keepsTransfers: boolean): void {
     if (server.isSkipped) return;
     if (server.failures === 0) this.log(`chunk server ${server.address} is skipped until it responds again: ${why}`);
     this.#failedInRow++;
     server.wasReached = false;
     this.#skip(server, backoffMs(TRIAL_PAUSE, server.failures++));
-    this.#options.drop(server.address);
+    if (!keepsTransfers) this.#options.drop(server.address);
   }
 
   /** The server has refused an upload that it might have taken. Of concurrent refusals, only the first counts. */

@@ -58,6 +58,13 @@ test("[TRANSFER-1] transfers wait behind other clients' chunks, although earlier
   expect(late.map(({ isDone }) => isDone)).toEqual([true, true]);
 });
 
+test("[TRANSFER-1] a server is not left for one that was faster long ago", () => {
+  const transfer = start("a", 60_000);
+  start("b", 9_000);
+  pass(61, (ms) => waits.noteProgress(ms));
+  expect(transfer.isDone).toBeTrue();
+});
+
 test("[TRANSFER-2] the timeout runs from the start of an outage", () => {
   const transfer = start("a", NEVER);
   pass(40, (ms) => waits.noteProgress(ms));

@@ -13,10 +13,12 @@ import { type TransferKind, WORST_DECAY } from "./slow-servers.ts";
 
 /** The interval of the verdicts. A younger transfer needs none. */
 const CHECK_MS = 250;
-/** A server's speed is known for this long after its last transfer. */
-const KNOWN_MS = 5_000;
-/** The record of an unused server is kept for longer than any transfer waits before it leaves a slow one. */
-const FORGOTTEN_MS = 600_000;
+/** A server's speed is known for this long after its last transfer: a little longer than a transfer waits for a slow server. */
+const KNOWN_MS = 20_000;
+/** Without any progress for this long, a server that was faster may be down too. */
+const OUTAGE_MS = 10_000;
+/** Progress is reported at least with each heartbeat, of which two fit in this time. */
+const MOVING_MS = 3_500;
 
 /** The transfers of one kind at one server. */
 class Flow {
@@ -27,6 +29,8 @@ class Flow {
   /** The latest start and the latest end of a completed transfer. */
   startMs = Number.NEGATIVE_INFINITY;
   endMs = Number.NEGATIVE_INFINITY;
+  /** When the timeouts were last restarted. */
+  movedAtMs = Number.NEGATIVE_INFINITY;
 
   ageMs(nowMs: number): number {
     return nowMs - (this.running.values().next().value?.startMs ?? nowMs);
@@ -73,8 +77,9 @@ export class TransferWaits {
   end(wait: Wait, isComplete: boolean): void {
     const { flow, startMs } = wait;
     flow.running.delete(wait);
+    // A server that has just failed a transfer is not known to be fast.
+    flow.endMs = isComplete ? performance.now() : Number.NEGATIVE_INFINITY;
     if (!isComplete) return;
-    flow.endMs = performance.now();
     flow.startMs = Math.max(flow.startMs, startMs);
     flow.worstMs = Math.max(flow.endMs - startMs, WORST_DECAY * flow.worstMs);
     this.noteProgress(flow.endMs - startMs, flow.endMs);
@@ -86,9 +91,15 @@ export class TransferWaits {
     this.movedAtMs = nowMs;
   }
 
-  /** Whether other servers are faster than this one, and still at work. */
+  /** Whether other servers are faster than this one, and there is no outage. */
   isOvertaken(server: ServerAddress): boolean {
-    return this.#overtaken.has(server) && performance.now() - this.movedAtMs < KNOWN_MS;
+    return this.#overtaken.has(server) && performance.now() - this.movedAtMs < OUTAGE_MS;
+  }
+
+  /** Whether the server has transfers that are waiting their turn. */
+  isMoving(server: ServerAddress): boolean {
+    const flows = Object.values(this.#flows.get(server) ?? {});
+    return !this.#overtaken.has(server) && flows.some(({ movedAtMs }) => performance.now() - movedAtMs < MOVING_MS);
   }
 
   readonly #check = (): void => {
@@ -98,13 +109,16 @@ export class TransferWaits {
     for (const [server, flows] of this.#flows) {
       const all = Object.entries(flows) as [TransferKind, Flow][];
       if (all.some(([, { running }]) => running.size > 0)) isIdle = false;
-      else if (all.every(([, { endMs }]) => nowMs - endMs > FORGOTTEN_MS)) this.#flows.delete(server);
+      else if (all.every(([, { endMs }]) => nowMs - endMs > KNOWN_MS)) this.#flows.delete(server);
       const ageMs = all.reduce((ms, [, flow]) => Math.max(ms, flow.ageMs(nowMs)), 0);
       if (ageMs < CHECK_MS) continue;
       if (all.some(([kind, flow]) => this.#hasFasterPeers(kind, flow, nowMs))) {
         overtaken.add(server);
         if (!this.#overtaken.has(server)) this.#onVerdict(server, false);
-      } else if (isInSameQueue(ageMs, this.#longestMs)) this.#onVerdict(server, true);
+      } else if (isInSameQueue(ageMs, this.#longestMs)) {
+        for (const [, flow] of all) flow.movedAtMs = nowMs;
+        this.#onVerdict(server, true);
+      }
     }
     this.#overtaken = overtaken;
     this.#longestMs = 0;
@@ -117,13 +131,13 @@ export class TransferWaits {
     if (oldest === undefined) return false;
     const { startMs } = oldest;
     const known = [...this.#flows.values()].flatMap(({ [kind]: peer }) =>
-      peer !== undefined && peer !== flow && (peer.running.size > 0 || peer.endMs > startMs - KNOWN_MS) ? peer : [],
+      peer !== undefined && peer !== flow && (peer.running.size > 0 || peer.endMs > nowMs - KNOWN_MS) ? peer : [],
     );
     // A server that has only earlier transfers may have been ahead in the same queue. It counts if nothing newer is known.
     const current = known.filter((peer) => peer.running.size > 0 || peer.startMs > startMs);
     const peers = current.length > 0 ? current : known;
     const isFaster = (peer: Flow): boolean =>
-      peer.endMs > startMs - KNOWN_MS && !isInSameQueue(nowMs - startMs, Math.max(peer.worstMs, peer.ageMs(nowMs)));
+      peer.endMs > nowMs - KNOWN_MS && !isInSameQueue(nowMs - startMs, Math.max(peer.worstMs, peer.ageMs(nowMs)));
     return peers.length > 0 && 2 * peers.filter(isFaster).length >= peers.length;
   }
 
