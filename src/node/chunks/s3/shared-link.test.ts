@@ -1,6 +1,7 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { MIB } from "#common/protocol/limits.ts";
 import { SharedLink } from "./shared-link.ts";
+import { StoreQueue } from "./store-queue.ts";
 
 const TIMEOUT_MS = 12_000;
 
@@ -19,8 +20,8 @@ function start(link: SharedLink, bytes = 4 * MIB) {
   return transfer;
 }
 
-function startSixteen() {
-  const link = new SharedLink();
+function startSixteen(queue = new StoreQueue()) {
+  const link = new SharedLink(queue);
   const transfers = Array.from({ length: 16 }, () => start(link));
   return { link, transfers, expired: () => transfers.filter(({ timeouts }) => timeouts > 0).length };
 }
@@ -52,10 +53,12 @@ test("neither a refusal nor a small transfer at the link's rate proves that the 
 });
 
 test("a transfer that hangs expires in real time once the others are done", () => {
-  const link = new SharedLink();
+  const queue = new StoreQueue();
+  const link = new SharedLink(queue);
   const [hanging, other] = [start(link), start(link)];
   jest.advanceTimersByTime(4_000);
   expect(other.end(true)).toBeCloseTo(2_000);
+  queue.noteCompleted(4_000);
   jest.advanceTimersByTime(11_500);
   expect(hanging.timeouts).toBe(0);
   jest.advanceTimersByTime(1_000);
@@ -63,9 +66,11 @@ test("a transfer that hangs expires in real time once the others are done", () =
 });
 
 test("[TRANSFER-1] no transfer expires while the store works through a queue that other processes share", () => {
-  const { transfers, expired } = startSixteen();
-  for (const transfer of transfers) {
+  const queue = new StoreQueue();
+  const { transfers, expired } = startSixteen(queue);
+  for (const [i, transfer] of transfers.entries()) {
     jest.advanceTimersByTime(TIMEOUT_MS - 1_000);
+    queue.noteCompleted((i + 1) * (TIMEOUT_MS - 1_000));
     transfer.end(true);
   }
   expect(expired()).toBe(0);

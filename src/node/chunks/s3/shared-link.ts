@@ -7,10 +7,9 @@
  * newest is aborted as a trial, which wastes the least. If its retry, or any other later transfer, shows that the link is fast, the older
  * ones are stalled, and are aborted together.
  *
- * An attempt has 12 s on that clock, which is 4 MiB at 3 Mbit/s. Other processes may share the link or the store, so no transfer is overdue
- * while others complete that have waited about as long.
+ * An attempt has 12 s on that clock, which is 4 MiB at 3 Mbit/s. No transfer is overdue while it waits its turn (store-queue.ts).
  */
-import { isInSameQueue } from "#common/transport/rpc-client/transfer-progress.ts";
+import type { StoreQueue } from "./store-queue.ts";
 
 const CHECK_INTERVAL_MS = 250;
 /** A transfer is stalled after this many times the duration that a later one predicts for it. TCP shares a link only roughly. */
@@ -41,9 +40,12 @@ export class SharedLink {
   #linkMs = 0;
   #realMs = performance.now();
   #trialMs = Number.NEGATIVE_INFINITY;
-  /** The end and the duration of the last complete transfer. */
-  #completed = { atMs: Number.NEGATIVE_INFINITY, tookMs: 0 };
   #timer: ReturnType<typeof setInterval> | undefined;
+  readonly #queue: Pick<StoreQueue, "excuses">;
+
+  constructor(queue: Pick<StoreQueue, "excuses">) {
+    this.#queue = queue;
+  }
 
   /** Calls `expire` if the transfer has had `timeoutMs` of the link, or seems stalled after that much real time. */
   begin(bytes: number, timeoutMs: number, expire: () => void): EndTransfer {
@@ -67,7 +69,6 @@ export class SharedLink {
       if (older === transfer) break;
       older.predictedMs = Math.min(older.predictedMs, Math.max(SAMPLE_MIN_MS, tookMs) * Math.max(1, older.bytes / transfer.bytes));
     }
-    if (isComplete) this.#completed = { atMs: this.#realMs, tookMs };
     this.#transfers.delete(transfer);
     if (this.#transfers.size === 0) clearInterval(this.#timer);
     return tookMs - (this.#linkMs - transfer.begunLinkMs);
@@ -78,8 +79,7 @@ export class SharedLink {
     const overdue: Transfer[] = [];
     for (const transfer of this.#transfers) {
       const ageMs = this.#realMs - transfer.begunMs;
-      if (ageMs < transfer.timeoutMs) continue;
-      if (this.#realMs - this.#completed.atMs < transfer.timeoutMs && isInSameQueue(ageMs, this.#completed.tookMs)) continue;
+      if (ageMs < transfer.timeoutMs || this.#queue.excuses(ageMs, transfer.timeoutMs)) continue;
       if (this.#linkMs - transfer.begunLinkMs >= transfer.timeoutMs || ageMs >= STALLED_FACTOR * transfer.predictedMs) transfer.expire();
       else overdue.push(transfer);
     }
