@@ -84,6 +84,8 @@ test(
 
     for (let i = 0; i < PARTITIONS; i++) {
       const round = Math.floor(i / (PAIRS.length + 1));
+      // The fault must meet the owner that it names.
+      await cluster.pinTenants();
       const owner = await cluster.owner();
       const pair = PAIRS[i % (PAIRS.length + 1)];
       let what: string;

@@ -1,6 +1,6 @@
 /** Three storage nodes and one tenant: a mount's guarantees when nodes die, hand the tenant over, are wiped, or freeze. */
 
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { readCredentialsFile } from "#client/crypto/credentials.ts";
@@ -22,6 +22,8 @@ beforeAll(async () => {
   cluster = await TestCluster.start({ init: ["--lease", "3s"] });
 }, TIMEOUT_MS);
 afterAll(cleanUp);
+// No tenant may return to a node that an earlier test has restarted.
+beforeEach(() => cluster.pinTenants(), TIMEOUT_MS);
 
 /**
  * Writes numbered files in sequence until it is told to stop or a call fails. It pauses between files, because `ls` would not catch up with
@@ -126,6 +128,8 @@ test(
       const owner = cluster.node(await cluster.owner("keeper"));
       await owner.stop();
       await namespace("list");
+      // A return home would fail a garbage collection, or a backup that is starting.
+      await cluster.pinTenants();
       await owner.restart();
     };
     const chunks = (...action: string[]) => runOk("find", [join(dirname(cluster.file), "chunks/keeper"), "-type", "f", ...action]);
@@ -200,6 +204,7 @@ test(
         const created = await run(KISEKI, ["namespace", "create", "later", "--data-addr", others.join(), "--credentials", credentials]);
         return created.status === 0 || created.stderr.includes("exists");
       }, "another owner");
+      await cluster.pinTenants();
     } finally {
       frozen.resume();
     }

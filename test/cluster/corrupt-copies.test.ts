@@ -106,13 +106,18 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
   const second = first === "a" ? "b" : "a";
   const hasLogged = await corrupt(cluster.node(second), "records", ...NO_SCRUB);
   await cluster.command("drain", first);
+  await cluster.pinTenants();
+  const restartedAt = cluster.node(first).log().length;
   await cluster.node(first).restart();
   await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await cluster.owner()).toBe(second);
 
   const mount = await TestMount.mount(cluster);
   expect(await sh(mount, "cat d/f")).toBe(NEW);
-  expect([hasLogged(FOUND), await cluster.owner()]).toEqual([true, first]);
+  expect(hasLogged(FOUND)).toBe(true);
+  // The log is the proof, because the tenant returns home as soon as the copy there is replaced.
+  await until(() => cluster.node(first).log().includes("this node serves the tenant", restartedAt), "the intact replica to have served");
+  await cluster.pinTenants();
   await until(() => hasLogged(REPLACED));
   await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await verify(cluster)).toMatchObject({ status: 0 });
@@ -166,10 +171,13 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await cluster.node("b").stop();
   await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
   await until(async () => (await cluster.owner()) === "a");
+  await cluster.pinTenants();
   await cluster.node("b").restart();
   await cluster.add("c");
   await until(() => ["a", "c"].every((name) => cluster.node(name).log().includes(REPLACED)));
   expect(cluster.node("c").log()).toMatch(/the owner's copy of the namespace is corrupt.*"from":"b"/s);
+  // A return home would fail a verification that is starting.
+  await cluster.pinTenants();
   await untilReported(cluster, isHealthy, "the cluster to be healthy");
   expect(await verify(cluster)).toMatchObject({ status: 0 });
 

@@ -131,6 +131,8 @@ test("the dashboard lists nodes and owners; it and the metrics show a failover a
   await untilSample(owner, lag, (seconds) => seconds > 0);
   await untilSample(owner, INODES.replace("inodes", "bytes"), (bytes) => bytes > 2 << 20 && bytes < 3 << 20);
 
+  // Only the owner has the series of the lag.
+  await cluster.pinTenants();
   await cluster.node(killed).restart();
   await page.until("document.getElementById('health').textContent === 'All is well.'");
   await untilSample(owner, lag, (seconds) => seconds === 0);

@@ -83,6 +83,7 @@ describe("a cluster, with a grant under a quota", () => {
     await cluster.node(owner).stop();
     await until(async () => (await cluster.owner()) !== owner, "a new owner");
     await untilSpreadOver(NAMES.filter((name) => name !== owner));
+    await cluster.pinTenants();
     await cluster.node(owner).restart();
     await untilSpreadOver(NAMES);
   });

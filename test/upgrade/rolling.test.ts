@@ -88,6 +88,8 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   await expectState("upgrading b", [VERSION, VERSION, OLD_VERSION], mixed);
   expect(await upgrade()).toMatchObject({ status: 1, stderr: expect.stringContaining("by node c (0.1.0): ") });
   await roll("c", KISEKI);
+  // The last old node is gone, so the tenant could return home. The status fails while it has no owner.
+  await cluster.pinTenants();
   const upgraded = [VERSION, VERSION, VERSION];
   await expectState("upgrading c", upgraded, { current: 3, available: 4 });
 

@@ -2,7 +2,9 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { readClusterFile } from "#node/cluster/cluster-file.ts";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import { readKeys } from "#node/cluster/state/read-keys.ts";
 import { type ClusterReport, reportCluster } from "#node/cluster/status/report.ts";
 import { until } from "../deadline.ts";
 import { TestNode } from "../node/test-node.ts";
@@ -121,6 +123,30 @@ export class TestCluster {
       return owner !== null;
     }, `an owner of ${tenant}`);
     return owner as unknown as string;
+  }
+
+  /**
+   * Makes each tenant's owner its home, so that no tenant moves by itself until the next failover or drain. Otherwise it returns at some
+   * time from 15 s after its home has rejoined. It waits until each tenant has an owner and is not moving.
+   */
+  async pinTenants(): Promise<void> {
+    const file = readClusterFile(this.file);
+    const [etcd, prefix] = [etcdOf(file), prefixOf(file)];
+    const pin = async (): Promise<boolean> => {
+      const { state } = await readKeys(etcd, prefix, [Key.tenant.below(), Key.owner.below()]);
+      for (const [tenant] of state.below(Key.tenant.below())) {
+        const owner = state.text(Key.owner(tenant));
+        if (owner === null) return false;
+        const isResting = [
+          { key: prefix + Key.owner(tenant), modRevision: state.modRevision(Key.owner(tenant)) },
+          { key: prefix + Key.moving(tenant), modRevision: 0 },
+        ];
+        if (!(await etcd.txn(isResting, [{ put: prefix + Key.home(tenant), value: owner }])).succeeded) return false;
+      }
+      return true;
+    };
+    // etcd may be electing a leader.
+    await until(() => pin().catch(() => false), "each tenant to rest on an owner").finally(() => etcd.close());
   }
 
   /** Waits until all nodes run and the cluster reports no problem. */
