@@ -147,11 +147,15 @@ longTest(
     await cluster.command("drain", first);
     await cluster.node(first).restart();
     await untilHousekeeping(async () => (await cluster.report())?.tenants[0]?.replicas.length === 2, "both replicas");
+    await cluster.pinTenants();
+    const restartedAt = cluster.node(first).log().length;
 
     await using mount = await TestMount.mount(cluster);
     await sh(mount, "seq 100000 >> e/log; sync e/log");
     await until(() => ownerHasLogged(REPLACED));
-    expect([ownerHasLogged(`${shardFile(cluster.node(second))}: page `), await cluster.owner()]).toEqual([true, first]);
+    expect(ownerHasLogged(`${shardFile(cluster.node(second))}: page `)).toBe(true);
+    expect(cluster.node(first).log().slice(restartedAt)).toContain("this node serves the tenant");
+    await cluster.pinTenants();
     await untilReported(cluster, (report) => isHealthy(report) && isReplicated(report), "the cluster to be healthy");
 
     const replicaHasLogged = await zeroTable(cluster.node(second), "applied");

@@ -58,6 +58,22 @@ test("[CLUSTER-18, CLUSTER-24] a new node gets tenants only by command, and they
   await cluster.kill();
 });
 
+longTest("[CLUSTER-24] the status never shows a moving tenant as unserved", async () => {
+  const cluster = await TestCluster.start({ names: ["a", "b"], etcd: { members: 1 }, init: LONG_LEASE });
+  await use(cluster, "t");
+  await cluster.untilHealthy();
+  const owners = new Set<string | null | undefined>();
+  let isMoving = true;
+  const watched = (async () => {
+    while (isMoving) owners.add((await cluster.report())?.tenants[0]?.owner);
+  })();
+  for (const node of "abababab") await cluster.command("move", "t", node);
+  isMoving = false;
+  await watched;
+  expect(owners).toEqual(new Set(["a", "b"]));
+  await cluster.kill();
+});
+
 longTest("[CLUSTER-25] mounts that cannot follow a move or a drain keep their locks and writes", async () => {
   const network = await TestNetwork.create(["a", "b", "etcd", "client", "inside"]);
   const etcd = { members: 1, hosts: [network.host("etcd")] };

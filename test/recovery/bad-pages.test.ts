@@ -119,6 +119,7 @@ longTest(
       for (const each of cluster.nodes.values()) await each.restart();
       await until(() => download(cluster, source, what), what);
       await change(cluster, source, chance, 3);
+      await cluster.pinTenants();
       expect(await kiseki(cluster, "gc"), what).toMatchObject({ status: 0 });
       // The first run may tell a node of a bad page that no request has met.
       const verify = ["serve", "--verify", "--cluster", cluster.file, "--data-dir", cluster.node("b").dataDir];
