@@ -114,6 +114,11 @@ export class SizeBounds {
     this.#atLeastForWriters = maxOffset(this.#atLeastForWriters, end);
   }
 
+  /** Records that the last write may only now raise the kernel's size, which is below its end. It may also have returned long ago. */
+  noteWriteUnblocked(): void {
+    if (this.#lastWrite !== null) this.#lastWrite = { ...this.#lastWrite, atMs: requestNowMs(), isOvershoot: true, mayBeReset: true };
+  }
+
   /** Records that a notification is about to raise the size. noteRaised() ends it. */
   noteRaising(size: Offset): void {
     this.allowGrowthTo(size);

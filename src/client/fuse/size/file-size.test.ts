@@ -110,3 +110,19 @@ test("a READ repeats a lowering that the kernel has ignored", async () => {
   await readEmpty();
   expect(kernel.size).toBe(0);
 });
+
+test.each([
+  ["one page gets its short reply", 4096, { pieces: [] }],
+  ["several pages fails", 16_384, "EINTR"],
+])("a READ of %s after a lowering, if it blocks a write past the page cache, whose size is lowered again", async (_, size, reply) => {
+  const { file, shown, kernel } = followedLog();
+  const nothing = () => ({ pieces: [] });
+  shown.size = 0;
+  await file.beforeWriteReply(WRITER, 200, 100);
+  expect(await file.resultFor(0, size, nothing(), nothing).catch(({ code }) => code)).toEqual(reply);
+  expect(kernel.size).toBe(0);
+  // The writer has got its page.
+  kernel.size = 200;
+  await file.align();
+  expect(kernel.size).toBe(0);
+});

@@ -1,0 +1,75 @@
+/**
+ * After the reply to a write past the page cache, the kernel drops the write's pages, and only then raises its size (Linux 6.19, and the
+ * stable series). So the writer waits for a READ that has locked one of them. After a truncate, that READ waits for a lowering, and the
+ * lowering for the writer. resizer.ts breaks this cycle: it lowers the size first, and releases the READ.
+ *
+ *   a READ of one page   gets its short reply. The writer drops the padded page before it raises the size.
+ *   a larger one         fails, because its other pages would stay. It is read-ahead, so the kernel asks again, for one page.
+ */
+import { addOffset } from "#client/fs/posix/offsets.ts";
+import type { ByteSpan } from "#client/fs/posix/size-bounds.ts";
+import { type Offset, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
+import { threadStatus } from "#common/process/system/thread-status.ts";
+
+/** A READ that waits for a lowering. */
+export class WaitingRead {
+  /** The READ's pages. */
+  readonly span: ByteSpan;
+  readonly arrivedMs: number;
+  readonly #released = Promise.withResolvers<"released">();
+  readonly #ended = Promise.withResolvers<void>();
+
+  constructor(offset: Offset, size: number, arrivedMs: number) {
+    this.span = { start: offset, end: addOffset(offset, size) };
+    this.arrivedMs = arrivedMs;
+  }
+
+  get released(): Promise<"released"> {
+    return this.#released.promise;
+  }
+
+  /** Ends the READ's wait, and resolves when it gets its reply. */
+  release(): Promise<void> {
+    this.#released.resolve("released");
+    return this.#ended.promise;
+  }
+
+  noteReply(): void {
+    this.#ended.resolve();
+  }
+}
+
+export class BlockingReads {
+  /** The bytes of the last write, or null if it went through the page cache. */
+  uncachedWrite: ByteSpan | null = null;
+  readonly #waiting = new Set<WaitingRead>();
+  readonly #unseenMs: number;
+
+  /** `unseenMs`: the time in which a writer that this process cannot see is expected to return. */
+  constructor(unseenMs: number) {
+    this.#unseenMs = unseenMs;
+  }
+
+  /** Tracks a READ until its reply. */
+  async during<T>(read: WaitingRead, work: () => Promise<T>): Promise<T> {
+    this.#waiting.add(read);
+    try {
+      return await work();
+    } finally {
+      this.#waiting.delete(read);
+      read.noteReply();
+    }
+  }
+
+  /** The READs that the last write seems to wait for. A wrong guess costs only a second request, or another wait for the writer. */
+  of({ pid, atMs }: { readonly pid: number; readonly atMs: number }): WaitingRead[] {
+    const write = this.uncachedWrite;
+    const reads = [...this.#waiting].filter(({ span }) => write !== null && span.start < write.end && write.start < span.end);
+    if (reads.length === 0) return reads;
+    const state = pid === UNSEEN_PID ? undefined : threadStatus(pid)?.("State")[0];
+    // The wait for a page is uninterruptible.
+    if (state !== undefined) return state === "D" ? reads : [];
+    const endMs = atMs + this.#unseenMs;
+    return performance.now() < endMs ? [] : reads.filter(({ arrivedMs }) => arrivedMs < endMs);
+  }
+}
