@@ -59,7 +59,7 @@ test("[TRUST-9] a backup reports the corrupt namespace, and restores the other",
   const backup = await run(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", to]);
   expect([backup.status, backup.stdout + backup.stderr]).toEqual([
     1,
-    expect.stringContaining("namespace broken: its database does not open"),
+    expect.stringContaining("namespace broken: tenants/t/namespaces/broken/shard.db is corrupt"),
   ]);
   expect((await run(KISEKI, ["restore", "--from", to, "--data-dir", dataDir])).stderr).toContain("1 corrupt item");
   await using restored = await TestNode.start({ dataDir });
