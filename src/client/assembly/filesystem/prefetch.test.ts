@@ -109,8 +109,8 @@ test("files with a chunk are prefetched too, and one that another mount then ove
     return text;
   };
   for (const file of files.slice(0, 3)) await readPicture(file);
-  // One more cell has their records.
-  await until(() => mount.arena.cachedCount === files.length + 1);
+  // Only a read after the arrival of their records earns the other chunks. One more cell has these records.
+  await until(async () => (await readPicture(0)) === picture(0) && mount.arena.cachedCount === files.length + 1);
   const { handle } = await writer.fs.open(caller(), inos[9], OpenFlag.O_WRONLY);
   await writer.fs.write(caller(), inos[9], handle, 0, Buffer.from(picture(10)), false);
   await writer.fs.flush(caller(), inos[9], handle, "");

@@ -54,10 +54,10 @@ function dataset(count, { caches = true, fails = false } = {}) {
 /** A fixed permutation: the step is a prime that divides no length used here. */
 const shuffled = (files) => files.map((_, i) => files[(i * 7_919) % files.length]);
 
-test("files that are read in the order of the offer are all prefetched", async () => {
-  const { files, read, settle } = dataset(600);
-  await settle();
-  expect(await read(files)).toBe(files.length);
+test("files that are read in the order of the offer are prefetched, eight for each read", async () => {
+  const { files, fetches, read } = dataset(600);
+  expect([await read(files.slice(0, 2)), fetches.size]).toEqual([1, 1 + 2 * 8]);
+  expect(await read(files.slice(2))).toBe(files.length - 2);
 });
 
 test("in a shuffled epoch over eight times L1, prefetched files stay until they are read", async () => {
@@ -68,24 +68,28 @@ test("in a shuffled epoch over eight times L1, prefetched files stay until they 
 });
 
 test("unused files fill three eighths of L1, and then cost a thirtieth of the reads", async () => {
-  const { files, fetches, read, settle } = dataset(4_000);
-  await settle();
-  expect(fetches.size).toBe((3 / 8) * 256);
+  const { files, fetches, read } = dataset(4_000);
+  await read(filesFrom(20_000, 16));
   const unused = () => files.filter(({ ref }) => fetches.has(ref)).length;
   const full = unused();
+  expect(full).toBe((3 / 8) * 256);
   await read(filesFrom(30_000, 960));
   expect(unused() - full).toBeWithin(26, 35);
 });
 
 test("bypass mode prefetches no chunks", async () => {
-  const { fetches, settle } = dataset(10, { caches: false });
+  const { prefetch, fetches, settle } = dataset(10, { caches: false });
+  prefetch.onRead({}, FILE_BYTES);
   await settle();
   expect(fetches.size).toBe(0);
 });
 
 test("failed prefetches release their cells, and are not repeated", async () => {
-  const { fetches, store, settle } = dataset(10, { fails: true });
-  await settle();
+  const { prefetch, fetches, store, settle } = dataset(10, { fails: true });
+  for (let reads = 0; reads < 4; reads++) {
+    prefetch.onRead({}, FILE_BYTES);
+    await settle();
+  }
   expect([...fetches.values()]).toEqual(new Array(10).fill(1));
   expect([store.arena.availableCount, store.arena.cachedCount]).toEqual([store.arena.cellCount, 0]);
 });
