@@ -12,7 +12,7 @@ import { cleanUp } from "../support/harness.ts";
 afterAll(cleanUp);
 
 test(
-  `[LOCAL-1, BUFFER-4] ${OPERATIONS} random operations behave as on a local filesystem`,
+  `[LOCAL-1, BUFFER-4, ATTR-7] ${OPERATIONS} random operations behave as on a local filesystem`,
   () =>
     expectSameAsLocal({
       suite: "model",

@@ -14,6 +14,8 @@ import stat
 import sys
 import time
 
+from closed_files import ClosedFiles
+
 libc = ctypes.CDLL(None, use_errno=True)
 libc.fallocate.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64]
 libc.renameat2.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int, ctypes.c_char_p, ctypes.c_uint]
@@ -96,6 +98,7 @@ class Side:
         self.slots = {}
         self.maps = {}
         self.holders = {}
+        self.closed = ClosedFiles()
 
     def close(self):
         for mapped in self.maps.values():
@@ -104,9 +107,8 @@ class Side:
         for holder in self.holders.values():
             holder.close()
         self.holders.clear()
-        for fd in self.slots.values():
-            os.close(fd)
-        self.slots.clear()
+        while self.slots:
+            self.op_close(next(iter(self.slots)))
         os.close(self.root)
 
     def fd(self, slot):
@@ -138,7 +140,11 @@ class Side:
     def op_close(self, slot):
         fd = self.fd(slot)
         del self.slots[slot]
-        os.close(fd)
+        # A mapping's earlier stores change the times at their writeback.
+        if self.is_local or self.holders:
+            os.close(fd)
+        else:
+            self.closed.close(fd, list(self.slots.values()))
 
     def op_mkdir(self, path, mode):
         os.mkdir(path, mode, dir_fd=self.root)
@@ -388,6 +394,7 @@ class Side:
         """`as`: the user that does it, when not root."""
         user = op.get("as", 0)
         try:
+            self.closed.check_before(op["do"])
             if user:
                 os.setegid(user)
                 os.seteuid(user)
@@ -397,6 +404,8 @@ class Side:
                 if user:
                     os.seteuid(0)
                     os.setegid(0)
+        except AssertionError as error:
+            return [str(error)]
         except OSError as error:
             return [errno.errorcode.get(error.errno, str(error.errno))]
 
@@ -479,9 +488,12 @@ class Driver:
         return failure
 
     def do_close(self):
-        for side in self.sides:
+        sides, self.sides = self.sides, []
+        for side in sides:
             side.close()
-        self.sides = []
+        for side in sides:
+            if isinstance(side, Side):
+                side.closed.check_before("end")
 
     def do_compare(self, left, right):
         return compare(left, right)

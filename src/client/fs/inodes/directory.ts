@@ -35,6 +35,8 @@ export class Directory {
   #absentCount = 0;
   /** Lookup misses since the cache was last cleared. After a few, a listing is cheaper. */
   missCount = 0;
+  /** The size of the last listing that a change has outdated. */
+  lostEntries = 0;
   /** How often all entries were dropped or expired. */
   resets = 0;
   /** How often the directory's files were opened for reading. */
@@ -216,6 +218,12 @@ export class Directory {
   /** Records the counters of any response. A bump that is not ours means that names have changed. */
   seen(counters: Counters): void {
     if (counters.bumps > this.#seenBumps) this.#seenBumps = counters.bumps;
+  }
+
+  /** Drops the entries after another mount's change. `entries`: the directory's size before it. */
+  changedElsewhere(entries: number): void {
+    if (this.#isComplete) this.lostEntries = entries;
+    this.forget();
   }
 
   forget(): void {
