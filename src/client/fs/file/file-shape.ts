@@ -1,4 +1,4 @@
-/** Extent operations other than read and write: truncate, fallocate, SEEK_DATA and SEEK_HOLE, and sharing chunks between files. */
+/** Extent operations other than read and write: truncate, fallocate, and sharing chunks between files. */
 import { regionKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import { changePending, pendingOf } from "../inodes/attributes.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -18,30 +18,22 @@ import {
   regionSpans,
   withinRegion,
 } from "../posix/offsets.ts";
-import { type Caller, FallocateMode, type Offset, type SetAttr, Whence } from "../posix/vfs.ts";
-import { loadRegionList, loadRegions, requireNewer } from "../read/regions.ts";
+import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
+import { loadRegionList, loadRegions } from "../read/regions.ts";
 import type { StoredMap, StoredSource } from "../records/composition.ts";
-import {
-  generationsBelow,
-  type InodeAttributes,
-  NO_REGIONS,
-  nextGeneration,
-  regionFits,
-  withGenerations,
-} from "../records/inode-record.ts";
+import { generationsBelow, type InodeAttributes, NO_REGIONS, nextGeneration, withGenerations } from "../records/inode-record.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
 import { applyPending } from "../records/pending-attributes.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { placeAppended } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
 import { regionPut } from "../write/flush.ts";
+import { walkRegions } from "./region-walk.ts";
 
 /** Region records per delta: COMMIT_ITEMS_MAX, less a margin for its other items. */
 const REGIONS_PER_DELTA = 1_000;
 /** Regions cleared per delta. Only the first and last are rewritten; the others are deleted. */
 const REGIONS_PER_CLEAR = 512;
-/** Region records read at once when walking a file's regions. */
-const REGIONS_PER_WALK = 8;
 /** The limit of one copy_file_range call. It changes at most two regions, which bounds the delta (COMMIT_CHUNKS_MAX). The caller loops. */
 export const COPY_MAX_BYTES = REGION_BYTES;
 
@@ -177,36 +169,6 @@ async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, fi
   });
 }
 
-/** The stored regions from `from` on. */
-export async function* walkRegions(
-  namespace: NamespaceCache,
-  inode: Inode,
-  from: number,
-): AsyncGenerator<{ region: number; map: StoredMap }> {
-  for (let next = from, more = true; more; ) {
-    const { version } = inode;
-    const response = await namespace.shard.regionsFrom(inode, next, REGIONS_PER_WALK);
-    more = response.more && response.found.length > 0;
-    // After a mismatch the attributes must be newer than at the start of the walk, so a delta built on the walk fails its check.
-    if (!fits(inode, next, more ? null : Number.POSITIVE_INFINITY, response.found)) await requireNewer(namespace, inode, version);
-    for (const one of response.found) {
-      yield one;
-      next = one.region + 1;
-    }
-  }
-}
-
-/** Whether `found` matches the attributes' regions from `from` up to `end`, or up to the last one found if `end` is null. */
-function fits({ stored }: Inode, from: number, end: number | null, found: readonly { region: number; generation: number }[]): boolean {
-  const there = new Map(found.map(({ region, generation }) => [region, generation]));
-  if (found.some(({ region, generation }) => !regionFits(stored, region, generation))) return false;
-  const last = end ?? (found.at(-1)?.region ?? from - 1) + 1;
-  for (let region = from; region < Math.min(last, stored.regionGenerations.length); region++) {
-    if (!regionFits(stored, region, there.get(region) ?? 0)) return false;
-  }
-  return true;
-}
-
 /** fallocate(2). Space is reserved only for the life of the mount: see Reservations. The caller holds the inode's lock. */
 export async function fallocate(
   namespace: NamespaceCache,
@@ -223,9 +185,14 @@ export async function fallocate(
   const zeroes = (mode & FallocateMode.ZERO_RANGE) !== 0;
   const known = FallocateMode.KEEP_SIZE | FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE;
   if ((mode & ~known) !== 0 || (punches && (zeroes || !keepsSize))) throw new FsError("EOPNOTSUPP");
-  if (punches || zeroes) {
+  // cp --sparse=always punches each hole beyond the end of its copy. A commit for each would send all extents again.
+  const isBeyondEnd = punches && offset >= inode.size && namespace.isCurrent(inode) && !inode.content.isHidden;
+  if (isBeyondEnd) await markModified(namespace, inode, caller);
+  else if (punches || zeroes) {
     await writer.flushLocked(namespace, inode, false);
     await clearRange(namespace, inode, caller, offset, end);
+  }
+  if (punches || zeroes) {
     inode.content.noteZeroed(offset, end);
     if (punches) writer.space.unreserve(inode, offset, end);
   }
@@ -270,9 +237,8 @@ async function reserve(namespace: NamespaceCache, writer: FileWriter, inode: Ino
   const holes: { start: number; end: number }[] = [];
   let from = offset;
   if (offset < inode.stored.size) {
-    for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
+    for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset), end)) {
       const base = region * REGION_BYTES;
-      if (base >= end) break;
       for (const extent of map.extents) {
         const [start, stop] = [base + extent.start, base + extent.end];
         if (stop <= from) continue;
@@ -317,9 +283,8 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
     const deletes: Uint8Array[] = [];
     const generation = nextGeneration(inode.stored.generation);
     let { regionGenerations } = inode.stored;
-    for await (const { region, map } of walkRegions(namespace, inode, first)) {
+    for await (const { region, map } of walkRegions(namespace, inode, first, end)) {
       const regionStart = offsetInRegion(region, 0);
-      if (regionStart >= end) break;
       if (changed.size === REGIONS_PER_CLEAR) {
         next = regionStart;
         break;
@@ -339,37 +304,6 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
   // The kernel drops the pages of the range itself.
   if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
   return next;
-}
-
-/** lseek(2) SEEK_DATA and SEEK_HOLE. Nothing may be dirty. Throws ENXIO. */
-export async function seek(namespace: NamespaceCache, inode: Inode, offset: Offset, whence: number): Promise<Offset> {
-  const { size } = inode;
-  if (offset >= size) throw new FsError("ENXIO");
-  if (whence !== Whence.SEEK_DATA && whence !== Whence.SEEK_HOLE) throw new FsError("EINVAL");
-  let position = offset;
-  for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
-    const regionStart = offsetInRegion(region, 0);
-    // Between stored regions there are only holes.
-    if (regionStart > position) {
-      if (whence === Whence.SEEK_HOLE) return position;
-      position = regionStart;
-    }
-    let found: number | null = null;
-    map.visit(withinRegion(position), REGION_BYTES, (start, _end, extent) => {
-      if (found === null && (extent !== null) === (whence === Whence.SEEK_DATA)) found = start;
-    });
-    if (found !== null) {
-      const at = offsetInRegion(region, found);
-      if (at < size) return at;
-      position = size;
-      break;
-    }
-    position = offsetInRegion(region + 1, 0);
-  }
-  if (whence === Whence.SEEK_DATA) throw new FsError("ENXIO");
-  // The last stored region may extend beyond the end, if another mount has truncated the file.
-  if (position > size) return size;
-  return position;
 }
 
 /** The source of a copy_file_range(2). */

@@ -2,7 +2,7 @@
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { ChunkSource } from "../records/composition.ts";
-import { walkRegions } from "./file-shape.ts";
+import { walkRegions } from "./region-walk.ts";
 
 export interface StoredShape {
   readonly regions: number;

@@ -37,8 +37,8 @@ test(
     const [source, target] = [await a.open("source"), await a.open("target")];
     const { namespace } = a.volume;
     namespace.peek(namespace.numberOf(source.ino))?.forgetMemory();
-    const regions = namespace.shard.regions.bind(namespace.shard);
-    using _ = spyOn(namespace.shard, "regions").mockImplementationOnce(async (...args) => {
+    const regions = namespace.shard.firstRegions.bind(namespace.shard);
+    using _ = spyOn(namespace.shard, "firstRegions").mockImplementationOnce(async (...args) => {
       await b.fs.setattr(b.caller, source.ino, { size: 3 });
       await b.fs.syncAll();
       return await regions(...args);
