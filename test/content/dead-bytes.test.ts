@@ -136,6 +136,29 @@ test("[COMPACT-3] a chunk of a snapshot or a copy stays unless little of it is l
   expect((await json("du --physical kept")).physicalBytes).toBeWithin(4 * MIB, 4.1 * MIB);
 });
 
+test("[COMPACT-10] kiseki compact puts scattered bytes in order, unless a copy shares them or the quota is short", async () => {
+  const scatter = py`
+    import random
+    data = os.urandom(8 << 20)
+    with open("scattered", "wb", 0) as file:
+        for at in random.Random(1).sample(range(0, len(data), 1 << 14), 512): os.pwrite(file.fileno(), data[at:][:1 << 14], at)
+  `;
+  await lab.python(mount.path, scatter);
+  const state = await stateOf("scattered", old);
+  await sh("cp scattered scattered-copy; sync scattered-copy");
+  expect(await json("compact scattered")).toMatchObject({ compacted: 0 });
+  await sh("rm scattered-copy; sync .");
+  await limit(lab.node, "--namespace", "default", "--bytes", `${(await usedBytes()) + 6 * MIB}`);
+  await using tight = await mountForUsers(lab.node, "allow_other");
+  expect(await json("compact scattered", tight)).toMatchObject({ compacted: 0 });
+  await tight.unmount();
+  await limit(lab.node, "--namespace", "default", "--bytes", "2G");
+  await until(async () => (await json("compact scattered")).copiedBytes === 8 * MIB, "the copy's references to end");
+  expect((await json("du --physical scattered")).physicalBytes).toBeWithin(8 * MIB, 8.01 * MIB);
+  expect(await stateOf("scattered", old)).toBe(state);
+  expect(await json("compact scattered")).toMatchObject({ compacted: 0 });
+});
+
 test("[COMPACT-4] kiseki compact needs write access, a writable mount and some space, and continues after a failure", async () => {
   await sh(
     `mkdir users; cd users; ${cut("alices", "1K")}; ${cut("bobs", "1K")}; chown ${ALICE.uid} alices; chown ${BOB.uid} bobs; ln bobs link`,

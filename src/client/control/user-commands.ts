@@ -69,7 +69,7 @@ export const subdirStateSchema = z.object({ isMoved: z.boolean() });
 /** The name of the errno with which one file has failed. */
 const failure = z.object({ code: z.string() });
 
-/** `isSparse`: the file has chunks that are worth compacting. */
+/** `isSparse`: the file has dead or scattered bytes that are worth compacting. */
 export const physicalSizeSchema = z.object({ physicalBytes: z.number(), isSparse: z.boolean() }).or(failure);
 export type PhysicalSize = z.infer<typeof physicalSizeSchema>;
 

@@ -22,7 +22,7 @@ export async function physicalSizes(view: UserView, paths: readonly string[]): P
     sizes[i] = await orErrno(async () => {
       const inode = await findFile(view, path);
       const survey = surveyCached(inode) ?? (await surveyStored(view.namespace.shard, inode));
-      return { physicalBytes: survey.physicalBytes, isSparse: sparseChunks(survey, "thorough").length > 0 };
+      return { physicalBytes: survey.physicalBytes, isSparse: survey.scatteredBytes > 0 || sparseChunks(survey, "thorough").length > 0 };
     });
   });
   return sizes;

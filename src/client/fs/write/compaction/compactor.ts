@@ -7,6 +7,7 @@
  *
  *   file-compaction.ts                    the steps for one file
  *   survey.ts, selection.ts               the live bytes of each chunk, and the chunks that are worth a copy
+ *   scattered.ts                          the bytes that `kiseki compact` also puts in file order
  *   copy-pieces.ts                        the new chunks
  *   relocation.ts, commit-relocation.ts   the new records
  */

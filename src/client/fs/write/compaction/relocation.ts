@@ -13,6 +13,10 @@ export interface Piece {
   readonly length: number;
 }
 
+export function lengthOf(pieces: readonly Piece[]): number {
+  return pieces.reduce((sum, { length }) => sum + length, 0);
+}
+
 export class Relocation {
   /** The new places, by the key of the old chunk, and then by the offset in it. */
   readonly #places = new Map<string, ExtentMap<ChunkSource>>();

@@ -6,6 +6,8 @@ import { regionOf } from "../../posix/offsets.ts";
 import type { ChunkSource, StoredMap } from "../../records/composition.ts";
 import type { FileRef } from "../../shard/loaded.ts";
 import type { ShardClient } from "../../shard/shard-client.ts";
+import { lengthOf } from "./relocation.ts";
+import { scatteredPieces } from "./scattered.ts";
 
 /** Region records per request: 16 GiB of a file. The node also bounds their bytes. */
 const REGIONS_PER_RESPONSE = 256;
@@ -38,8 +40,15 @@ export class Survey {
   liveBytes = 0;
   /** Whole chunks, and the region records. */
   physicalBytes = 0;
+  /** The regions that have scattered bytes (scattered.ts), in order, and the sum of those bytes. */
+  readonly scatteredRegions: number[] = [];
+  scatteredBytes = 0;
 
-  add(region: number, { extents }: StoredMap, version: number): void {
+  add(region: number, map: StoredMap, version: number): void {
+    const { extents } = map;
+    const scattered = scatteredPieces(map);
+    if (scattered.length > 0) this.scatteredRegions.push(region);
+    this.scatteredBytes += lengthOf(scattered);
     if (extents.length > 0) this.physicalBytes += RECORD_BYTES + extents.length * EXTENT_BYTES;
     for (const { start, end, source } of extents) {
       this.liveBytes += end - start;
