@@ -21,6 +21,9 @@ export interface KnownInodes {
 export class LeaseAhead {
   readonly #namespace: KnownInodes;
   #lastChangeMs = Number.NEGATIVE_INFINITY;
+  /** The inodes of the walk's last request, and how many of them have been changed without their lease all the same. */
+  #asked = new Set<number>();
+  #refusedCount = 0;
 
   constructor(namespace: KnownInodes) {
     this.#namespace = namespace;
@@ -31,15 +34,28 @@ export class LeaseAhead {
     const namespace = this.#namespace;
     const inodes = changed.flatMap((number) => namespace.peek(number) ?? []);
     // If a change touches a file, any directory in it is only the parent.
-    const dir = inodes.find(({ isDirectory }) => !isDirectory)?.foundIn;
-    if (dir?.cachedDirectory == null) return [];
+    const file = inodes.find(({ isDirectory }) => !isDirectory);
+    const dir = file?.foundIn;
+    if (file === undefined || dir?.cachedDirectory == null) return [];
     const beforeMs = this.#lastChangeMs;
     this.#lastChangeMs = performance.now();
-    if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) return [];
+    if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) {
+      this.#asked.clear();
+      return [];
+    }
+    // The node reclaims another mount's leases for a long walk, so a refused request is repeated, at doubling distances.
+    if (this.#asked.has(file.number)) return Number.isInteger(Math.log2(++this.#refusedCount)) ? this.#leasable(this.#asked) : [];
     const numbers = dir.cachedDirectory.nextToLease(ENTRIES_AT_ONCE);
     // A walk that changes another tree, as cp -r does, must not take the leases of the tree that it reads.
     if (namespace.directories.prefetched.includes(dir.number)) this.#addUpcoming(numbers);
-    return [...new Set(numbers)].filter((number) => {
+    this.#asked = new Set(numbers);
+    this.#refusedCount = 0;
+    return this.#leasable(this.#asked);
+  }
+
+  #leasable(numbers: ReadonlySet<number>): number[] {
+    const namespace = this.#namespace;
+    return [...numbers].filter((number) => {
       const inode = namespace.peek(number);
       // A staged inode's cached state comes from its snapshot, so no buffered change may build on it.
       return inode !== undefined && !inode.isPinned && namespace.isCurrent(inode) && !namespace.isStaged(inode);
