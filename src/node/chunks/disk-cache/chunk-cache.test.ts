@@ -1,4 +1,4 @@
-// @needs root
+// @needs root, fincore
 /** The node's disk cache in front of an object store: which reads reach the store, and that every read returns the store's bytes. */
 import { afterAll, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
@@ -263,5 +263,22 @@ test.each([0, 1])("a large object is cached intact from memory that is %d bytes 
   object.set(content(1, object.length));
   await cache.keep("acme/large", object);
   expect(Buffer.compare((await cache.get("acme/large", 0, object.length))?.bytes ?? Buffer.alloc(0), object)).toBe(0);
+  cache.close();
+});
+
+test("a cached chunk's first read bypasses the page cache, and further readers get it from there", async () => {
+  const path = newDirectory();
+  const cache = await NodeCache.open([path], 100 * MIB);
+  const [key, object] = [`acme/${chunkId(1).toHex()}`, takeBuffer(2 * MIB + 100)];
+  object.set(content(1, object.length));
+  await cache.keep(key, object);
+  const cachedMib = () => Math.round(Number(Bun.spawnSync(["fincore", "-nbo", "RES", join(path, key)]).stdout.toString()) / MIB);
+  const seen = [cachedMib()];
+  for (let i = 0; i < 2; i++) {
+    const part = await cache.get(key, CHUNK_HEADER_BYTES, object.length);
+    expect(Buffer.compare(part.bytes, object.subarray(CHUNK_HEADER_BYTES))).toBe(0);
+    seen.push(cachedMib());
+  }
+  expect(seen).toEqual([0, 0, 2]);
   cache.close();
 });
