@@ -1,0 +1,152 @@
+/** The requests and bytes of common patterns. A request costs almost nothing on the loopback, so the benchmarks would hide a rise. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { MIB } from "#common/protocol/limits.ts";
+import { freePort } from "../support/free-port.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
+import { DelayRelay } from "../support/node/delay-relay.ts";
+import { py } from "../support/posix/posix.ts";
+
+afterAll(cleanUp);
+
+const MOUNTS = 4;
+/** Timers and connections cause these requests. */
+const PERIODIC = "hello|ping|nodeTime|keyList|namespaceList|policy|credit|namespaceCredit";
+
+let relay: DelayRelay;
+let metricsPort: number;
+const mounts: TestMount[] = [];
+
+beforeAll(async () => {
+  metricsPort = await freePort();
+  const node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
+  relay = await DelayRelay.open(node.addr);
+  const relayed = { addr: relay.addr, credentials: (tenant: string) => node.credentials(tenant) };
+  while (mounts.length < MOUNTS) mounts.push(await TestMount.mount(relayed, { args: ["--cache-l2-max", "0"] }));
+});
+
+/** Each pattern has a directory of its own, which is `here` on the first mount and `there` on the second. */
+const PRELUDE = py`
+  import concurrent.futures, os, random, subprocess, sys, time
+  LOCAL, *MOUNTS = sys.argv[1:]
+  here, there = MOUNTS[:2]
+  content = lambda seed, size: random.Random(f"{LOCAL} {seed}").randbytes(size)
+  sh = lambda command: subprocess.run(command, shell=True, check=True, stdout=subprocess.DEVNULL)
+  def get(path):
+      with open(path, "rb") as file: return file.read()
+  def put(path, data=b"x"):
+      with open(path, "wb") as file: file.write(data)
+  def fill(directory, count, size):
+      os.makedirs(directory, exist_ok=True)
+      for i in range(count): put(f"{directory}/{i}", content(i, size))
+  def put_at(path, data, offsets, size, flags=0):
+      file = os.open(path, os.O_WRONLY | os.O_CREAT | flags)
+      for at in offsets: os.pwrite(file, data[at:at + size], at)
+      os.close(file)
+  sparse = lambda path: put_at(path, content("grid", 1500 << 15), range(0, 1500 << 15, 1 << 15), 4096)
+  def interleave(path, mib, steps=1):
+      array = mib << 16
+      rows = [number * array + at for at in range(0, array, 16 << 10) for number in range(16)]
+      data, each = content("fields", mib << 20), len(rows) // steps
+      for step in range(steps): put_at(path, data, rows[step * each:][:each], 16 << 10)
+`;
+
+interface Pattern {
+  readonly prepare?: string;
+  readonly work: string;
+  /** The limits on the node's requests, on the uploads among them, and on the traffic. */
+  readonly atMost: { requests?: number; uploads?: number; mib?: number };
+}
+
+const PATTERNS: Record<string, Pattern> = {
+  "reading 5 of 300 inputs of 300 KB": {
+    prepare: "fill(here, 300, 300_000)",
+    work: 'for i in range(295, 300): assert get(f"{there}/{i}") == content(i, 300_000); time.sleep(0.2)',
+    atMost: { mib: 14 },
+  },
+  "saving 80 results from 4 mounts in one directory, by a test, a write and a rename": {
+    work: py`
+      def save(rank):
+          for i in range(20):
+              path = f"{MOUNTS[rank]}/{rank}.{i}"
+              assert not os.path.exists(path); put(f"{path}.tmp"); os.rename(f"{path}.tmp", path)
+              if i >= 2: time.sleep(random.Random(path).uniform(0.1, 0.7))
+      list(concurrent.futures.ThreadPoolExecutor(4).map(save, range(4)))
+    `,
+    atMost: { requests: 12 * 80 },
+  },
+  "creating the logs of 24 tasks on two mounts in turn, among 2,000 files": {
+    prepare: "fill(here, 2000, 0)",
+    work: py`
+      for i in range(24):
+          for kind in "out", "err": put(f"{MOUNTS[i % 2]}/{i}.{kind}")
+          time.sleep(0.1)
+    `,
+    atMost: { mib: 2 },
+  },
+  "copying 600 files of 8 KB within a mount": {
+    prepare: 'fill(f"{here}/code", 600, 8000)',
+    work: 'sh(f"cp -r {there}/code {there}/copy"); assert all(get(f"{there}/copy/{i}") == content(i, 8000) for i in range(600))',
+    atMost: { requests: 150 },
+  },
+  "copying a file with 1,500 holes out of a mount": {
+    prepare: 'sparse(f"{here}/grid"); sparse(f"{LOCAL}/grid")',
+    work: 'sh(f"cp {there}/grid {LOCAL}/copy && cmp {LOCAL}/grid {LOCAL}/copy")',
+    atMost: { requests: 400, mib: 15 },
+  },
+  "copying it into a mount, and punching each hole": {
+    prepare: 'sparse(f"{LOCAL}/grid")',
+    work: 'sh(f"cp --sparse=always {LOCAL}/grid {here}/grid && cmp {LOCAL}/grid {here}/grid")',
+    atMost: { requests: 100, mib: 15 },
+  },
+  "writing a block on each of 4 mounts after each of 20 extensions": {
+    work: py`
+      files, data = [os.open(f"{mount}/output", os.O_RDWR | os.O_CREAT) for mount in MOUNTS], content("blocks", 80 << 16)
+      for at in range(0, 80, 4):
+          os.ftruncate(files[0], at + 4 << 16)
+          for rank, file in enumerate(files): os.pwrite(file, data[at + rank << 16:][:1 << 16], at + rank << 16)
+      for file in files: os.close(file)
+      assert get(f"{here}/output") == data
+    `,
+    atMost: { uploads: 20 },
+  },
+  "reading 64 MiB that were written as rows of 16 arrays": {
+    prepare: 'interleave(f"{here}/fields", 64)',
+    work: 'assert get(f"{there}/fields") == content("fields", 64 << 20)',
+    atMost: { requests: 200, mib: 70 },
+  },
+  "reading 32 MiB of such rows that were flushed at each step, after kiseki compact": {
+    prepare: `interleave(f"{here}/fields", 32, 128); sh(f"${KISEKI} compact {here}/fields")`,
+    work: 'assert get(f"{there}/fields") == content("fields", 32 << 20)',
+    atMost: { requests: 30, mib: 35 },
+  },
+  "writing 2,048 pages in random order": {
+    work: 'put_at(f"{here}/pages", content("pages", 8 << 20), random.Random(1).sample(range(0, 8 << 20, 4096), 2048), 4096)',
+    atMost: { uploads: 4 },
+  },
+  "deleting 1,000 files that another mount has created": {
+    prepare: 'fill(f"{here}/output", 1000, 1)',
+    work: 'sh(f"rm -r {there}/output"); assert os.listdir(here) == []',
+    atMost: { requests: 150 },
+  },
+};
+
+async function costsSoFar(): Promise<Required<Pattern["atMost"]>> {
+  const metrics = await scrape(metricsPort);
+  const sumOf = (operations: string): number =>
+    metrics
+      .matchAll(new RegExp(`^kiseki_node_request_duration_seconds_count\\{tenant="t",operation="${operations}"\\} (.+)$`, "gm"))
+      .reduce((sum, [, value]) => sum + Number(value), 0);
+  return { requests: sumOf(`(?!(?:${PERIODIC})")\\w+`), uploads: sumOf("chunkPut"), mib: relay.carriedBytes / MIB };
+}
+
+test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, { prepare = "", work, atMost }) => {
+  const directories = [tempDirectory("local-"), ...mounts.map(({ path }) => `${path}/${Bun.hash(work)}${prepare.length}`)];
+  const run = (code: string): Promise<string> =>
+    runOk("python3", ["-c", `${PRELUDE}\n${code}\nfor mount in MOUNTS: os.fsync(os.open(mount, os.O_RDONLY))`, ...directories]);
+  await run(`os.mkdir(here)\n${prepare}`);
+  const before = await costsSoFar();
+  await run(work);
+  const after = await costsSoFar();
+  for (const [cost, limit] of Object.entries(atMost)) expect(after[cost] - before[cost], cost).toBeWithin(Number.MIN_VALUE, limit);
+});
