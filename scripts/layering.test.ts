@@ -89,7 +89,7 @@ test("imports along the order pass, and so do those of tests", () => {
       ["client/daemon", "client/assembly"],
       ["node/tenant", "node/space"],
       ["node/space", "node/tenant"],
-      ["node/chunks", "node/monitoring/health"],
+      ["node/chunks", "node/health"],
       ["client/cache", "ffi/libc"],
       ["client/fs/testing", "client/assembly"],
     ]),

@@ -5,7 +5,7 @@ import { type ChunksPlace, formatChunksPlace } from "#common/config/chunks-place
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
-import type { DiskShare } from "#node/datadir/disk/disk-share.ts";
+import type { DiskShare } from "#node/disk/disk-share.ts";
 import type { ChunkStores } from "./chunk-store.ts";
 import type { CacheIndex } from "./disk-cache/cache-index.ts";
 import type { NodeCache } from "./disk-cache/chunk-cache.ts";

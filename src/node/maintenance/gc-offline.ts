@@ -13,7 +13,7 @@ import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
-import { Findings } from "#node/monitoring/health/findings.ts";
+import { Findings } from "#node/health/findings.ts";
 import { EarlyBackups } from "#node/recovery/backup/early-backups.ts";
 import { MetadataBackups, removeMetadataCopy } from "#node/recovery/backup/metadata-backups.ts";
 import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";

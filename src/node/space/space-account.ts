@@ -25,7 +25,7 @@
  * shrink, so the quota fills up to its last bytes, at the price of round trips. Two further bounds protect others:
  *
  * Grant space   the credit and uncommitted uploads of one grant (grant-space.ts), which no namespace's quota covers.
- * Disk reserve  allocated files (datadir/disk/disk-reserve.ts), released on a full disk for the requests that free space.
+ * Disk reserve  allocated files (disk/disk-reserve.ts), released on a full disk for the requests that free space.
  *
  * Compaction and key rotation also need a loan of spare space (spare-space.ts).
  *
@@ -39,7 +39,7 @@ import { COMMIT_ITEMS_MAX, MIB } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
-import { CHUNK_DISK_FULL, type DiskSpace } from "#node/datadir/disk/disk-space.ts";
+import { CHUNK_DISK_FULL, type DiskSpace } from "#node/disk/disk-space.ts";
 import type { Growth } from "#node/metadata/engine.ts";
 import { Allowances } from "./allowances.ts";
 import type { NamespaceLimits } from "./limits.ts";

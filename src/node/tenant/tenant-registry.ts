@@ -6,7 +6,7 @@
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { Member } from "#node/cluster/member.ts";
-import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
+import type { DiskReserve } from "#node/disk/disk-reserve.ts";
 import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { LimitsStore } from "#node/space/limits.ts";

@@ -5,7 +5,7 @@
 import { AioContext } from "#ffi/libc/aio.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 
-/** This limit is above the node's disk slots (src/node/datadir/disk/disk-slots.ts), which limit its concurrent reads. */
+/** This limit is above the node's disk slots (src/node/disk/disk-slots.ts), which limit its concurrent reads. */
 const READS_MAX = 64;
 
 interface Read {

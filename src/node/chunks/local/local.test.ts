@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { takeBuffer } from "#common/transport/buffer-pool.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { DiskShare } from "#node/datadir/disk/disk-share.ts";
+import { DiskShare } from "#node/disk/disk-share.ts";
 import { PLAIN_NAMES } from "../chunk-names.ts";
 import { chunkStoreConformance, codeOf } from "../testing/conformance.ts";
 import { trailerOf } from "../trailer.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
-import type { TenantSlots } from "#node/datadir/disk/disk-slots.ts";
+import type { TenantSlots } from "#node/disk/disk-slots.ts";
 import type { ObjectPlace } from "./object-place.ts";
 import { StoreSlots } from "./store-slots.ts";
 

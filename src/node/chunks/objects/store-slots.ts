@@ -7,7 +7,7 @@
  * The slots that one tenant cannot take are reserved for tenants with fewer than 16 requests of that kind.
  */
 import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
-import { DiskSlots, type TenantSlots } from "#node/datadir/disk/disk-slots.ts";
+import { DiskSlots, type TenantSlots } from "#node/disk/disk-slots.ts";
 import { TRAILER_BYTES } from "../trailer.ts";
 import type { ObjectPlace } from "./object-place.ts";
 

@@ -1,6 +1,6 @@
 /** A tenant's objects, with each request to the store counted and timed. Its retries are part of a request. */
 import { NodeError } from "#common/protocol/errors.ts";
-import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { nodeCounts } from "#node/health/node-counts.ts";
 import type { BatchDeletion, ObjectDirectory } from "./object-directory.ts";
 
 async function timed<T>(operation: keyof ObjectDirectory, request: () => Promise<T>, bytesOf?: (result: T) => number): Promise<T> {

@@ -1,7 +1,7 @@
 /** The checks of the metadata disk. A disk that blocks the main thread needs none, because the node's lease then expires. */
 import { constants, open } from "node:fs/promises";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
+import { DiskReserve } from "#node/disk/disk-reserve.ts";
 
 /** These errors show a lack of space or descriptors, and no fault of the disk. */
 const SHORTAGES: ReadonlySet<string | undefined> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);

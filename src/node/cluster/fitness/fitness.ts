@@ -5,7 +5,7 @@
  */
 import { pollUntil } from "#common/async/poll.ts";
 import { withTimeout } from "#common/async/timeout.ts";
-import type { Findings } from "#node/monitoring/health/findings.ts";
+import type { Findings } from "#node/health/findings.ts";
 import { Key, STORE_OK } from "../layout/key-layout.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import { canOwn, canOwnIntact } from "../state/holdings.ts";

@@ -5,7 +5,7 @@ import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import type { KeyStore } from "#node/datadir/node-database.ts";
 import type { MetadataEngine } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
-import type { Findings } from "#node/monitoring/health/findings.ts";
+import type { Findings } from "#node/health/findings.ts";
 import type { Tenant, TenantSettings } from "#node/tenant/tenant.ts";
 import { Key, parseKept } from "../layout/key-layout.ts";
 import type { LocalShards, Tenants } from "../member.ts";

@@ -6,7 +6,7 @@
  * A corrupt owner hands its tenant over at once, and repeats a failed handover once a minute. A replica with a corrupt copy becomes the owner only if no intact one does
  * within 5 s. Copies are not merged.
  */
-import type { Findings } from "#node/monitoring/health/findings.ts";
+import type { Findings } from "#node/health/findings.ts";
 import type { Change, KeyEvent } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

@@ -1,7 +1,7 @@
 /** A cluster node's additions to ../../monitoring/node-metrics.ts. Labels are nodes, etcd members, and a bounded number of tenants. */
 
 import { by, type PrometheusPage, type Sample } from "#common/metrics/prometheus-page.ts";
-import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
+import { clusterCounts } from "#node/health/cluster-counts.ts";
 import { CAUSES } from "../state/node-health.ts";
 import type { ClusterView } from "./monitor.ts";
 import { nodeState } from "./report.ts";

@@ -5,7 +5,7 @@
  * project cannot displace a smaller one by using more mounts. A reclaim is an ordinary recall, which mounts of every release understand.
  * Its leases stop counting at once, so a suspended mount delays nobody.
  */
-import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { nodeCounts } from "#node/health/node-counts.ts";
 import { type ExclusiveHolder, SESSION_EXCLUSIVE_MAX } from "./exclusive-leases.ts";
 import type { OpenerBudget } from "./openers.ts";
 

@@ -16,7 +16,7 @@ import { LibcError } from "#ffi/libc/errors.ts";
 import { seek } from "#ffi/libc/flock.ts";
 import { allocateAhead } from "#ffi/libc/libc.ts";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
-import { allocatedBytes, diskSpace, METADATA_DISK_FULL } from "#node/datadir/disk/disk-space.ts";
+import { allocatedBytes, diskSpace, METADATA_DISK_FULL } from "#node/disk/disk-space.ts";
 import { canShrink, pragmaOf } from "../tables/database.ts";
 import { WalPages } from "./wal-pages.ts";
 

@@ -15,7 +15,7 @@
  */
 import { fdatasyncSync, fstatSync, ftruncateSync, openSync, readSync, writeSync } from "node:fs";
 import { NodeError } from "#common/protocol/errors.ts";
-import { FileSync } from "#node/datadir/disk/file-sync.ts";
+import { FileSync } from "#node/disk/file-sync.ts";
 import type { DeltaLog } from "./delta-log.ts";
 import { consecutiveEntries, type EntryWriter, type FoundEntry, type JournalEntry, MARK_BYTES } from "./journal-entry.ts";
 import { FRAME_HEADER_BYTES, findFrames, firstKey } from "./journal-frame.ts";

@@ -9,7 +9,7 @@ import { dirname, join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { removeSums } from "#common/sqlite/page-sums.ts";
-import { allocatedBytes } from "#node/datadir/disk/disk-space.ts";
+import { allocatedBytes } from "#node/disk/disk-space.ts";
 import { until } from "#test/support/deadline.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import { commandRequest } from "../history/commands.ts";

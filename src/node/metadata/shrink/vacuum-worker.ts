@@ -1,6 +1,6 @@
 /** The Worker of vacuum-copy.ts. It gets a database's path, and responds with null, or with the reason why it has not rewritten it. */
 import { messageOf } from "#common/message-of.ts";
-import { diskSpace } from "#node/datadir/disk/disk-space.ts";
+import { diskSpace } from "#node/disk/disk-space.ts";
 import { connectImmutable } from "../tables/database.ts";
 import { rewrittenPath, usedBytes, vacuumInto } from "./rewrite.ts";
 

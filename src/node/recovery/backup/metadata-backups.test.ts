@@ -11,7 +11,7 @@ import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "#node/chunks/store-records.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
-import { Findings } from "#node/monitoring/health/findings.ts";
+import { Findings } from "#node/health/findings.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { MetadataBackups } from "./metadata-backups.ts";

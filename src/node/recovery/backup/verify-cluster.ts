@@ -9,7 +9,7 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { VerifyReport } from "#node/maintenance/verify.ts";
 import { retiredShard } from "#node/metadata/sqlite/engine.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
-import type { ShardName } from "#node/monitoring/health/findings.ts";
+import type { ShardName } from "#node/health/findings.ts";
 import { problemsOfCopy } from "./check-copies.ts";
 import { holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
 import { DirectoryStore } from "./directory-store.ts";

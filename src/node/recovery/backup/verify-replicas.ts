@@ -7,7 +7,7 @@ import { Key, parseHas } from "#node/cluster/layout/key-layout.ts";
 import { commandIdentity, fetchCopy } from "#node/cluster/replication/peers.ts";
 import { ranked } from "#node/cluster/state/placement.ts";
 import { readKeys } from "#node/cluster/state/read-keys.ts";
-import type { ShardName } from "#node/monitoring/health/findings.ts";
+import type { ShardName } from "#node/health/findings.ts";
 import { problemsOfCopy } from "./check-copies.ts";
 
 export interface ReplicaCheck {

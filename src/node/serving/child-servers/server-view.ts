@@ -2,7 +2,7 @@
 
 import type { PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
-import { addCounts, nodeCounts, serverCounts } from "#node/monitoring/health/node-counts.ts";
+import { addCounts, nodeCounts, serverCounts } from "#node/health/node-counts.ts";
 import type { ServerReport } from "./messages.ts";
 
 export interface ViewedServer {

@@ -16,7 +16,7 @@ import type { Peer } from "#common/transport/transport.ts";
 import type { AuditLog } from "#node/access/audit-log.ts";
 import type { RevocationCheck } from "#node/access/revocation-check.ts";
 import type { CacheIndex, CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
-import { addCounts, NO_SERVER_COUNTS } from "#node/monitoring/health/node-counts.ts";
+import { addCounts, NO_SERVER_COUNTS } from "#node/health/node-counts.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import { Calls, type Channel } from "./channel.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";

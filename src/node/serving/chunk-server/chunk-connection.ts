@@ -16,7 +16,7 @@ import { describeRequest, isAudited, isRefusal } from "#node/access/audited-requ
 import type { GrantValidity } from "#node/access/grant.ts";
 import { ScopeError } from "#node/access/grant-access.ts";
 import type { TrafficTally } from "#node/monitoring/clients/traffic-tally.ts";
-import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { nodeCounts } from "#node/health/node-counts.ts";
 import { DONE, then } from "#node/replies.ts";
 import type { AdmissionControl } from "../admission.ts";
 import { chunkReply } from "../chunk-reply.ts";

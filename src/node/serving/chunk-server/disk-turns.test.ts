@@ -7,7 +7,7 @@ import { MIB } from "#common/protocol/limits.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { codeOf } from "#node/chunks/testing/conformance.ts";
 import { trailerOf } from "#node/chunks/trailer.ts";
-import { DiskShare, PIECE_BYTES, TenantDisk } from "#node/datadir/disk/disk-share.ts";
+import { DiskShare, PIECE_BYTES, TenantDisk } from "#node/disk/disk-share.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";

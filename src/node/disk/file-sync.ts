@@ -9,7 +9,7 @@
  * only the database file.
  */
 import { closeSync, fdatasync, fdatasyncSync, fsync, fsyncSync } from "node:fs";
-import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { nodeCounts } from "#node/health/node-counts.ts";
 
 /** If a sync takes at most this long, including the thread pool's overhead, the next one runs inline. */
 const AT_ONCE_MAX_MS = 0.5;
