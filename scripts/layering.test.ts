@@ -44,6 +44,7 @@ test("an import against the order is refused, between the parts and between thei
     ["client/cache/disk", "client/fs/posix", "client/cache must not import client/fs"],
     ["node/cluster/etcd/deeper", "client/crypto", "node/cluster must not import client/crypto"],
     ["node/chunks", "node/cluster", "node/chunks must not import node/cluster"],
+    ["node/space", "node/tenant", "node/space must not import node/tenant"],
     ["node/tenant", "node/monitoring", "node/tenant must not import node/monitoring"],
     ["common/protocol", "common/transport", "common/protocol must not import common/transport"],
     ["common/pki", "client/crypto", "common/pki must not import client/crypto"],
@@ -88,7 +89,6 @@ test("imports along the order pass, and so do those of tests", () => {
       ["cli/serve", "node/serving"],
       ["client/daemon", "client/assembly"],
       ["node/tenant", "node/space"],
-      ["node/space", "node/tenant"],
       ["node/chunks", "node/health"],
       ["client/cache", "ffi/libc"],
       ["client/fs/testing", "client/assembly"],
@@ -99,7 +99,7 @@ test("imports along the order pass, and so do those of tests", () => {
 
 test("every part and group has exactly one place in an order", () => {
   const orders = readFileSync(join(REPO, "layers.grit"), "utf8").matchAll(/\$parent <: "([^"]+)", \$order = "([^"]*)"/g);
-  const stated = Object.fromEntries(Array.from(orders, ([, parent, names]) => [parent, names.split(/[ ,]/).sort()]));
+  const stated = Object.fromEntries(Array.from(orders, ([, parent, names]) => [parent, names.split(" ").sort()]));
   const directoriesOf = (path) =>
     readdirSync(join(REPO, path), { withFileTypes: true }).flatMap((entry) =>
       entry.isDirectory() && entry.name !== "testing" ? [entry.name] : [],

@@ -2,7 +2,7 @@
 import "./runtime/install.ts";
 
 const { Filesystem } = await import("#client/fs/filesystem.ts");
-const { ChunkHolds } = await import("#node/tenant/references/chunk-holds.ts");
+const { ChunkHolds } = await import("#node/references/chunk-holds.ts");
 const { NamespaceRanges } = await import("#client/fs/ranges/namespace-ranges.ts");
 const { KeyChanges } = await import("#node/cluster/replication/key-changes.ts");
 const { ClusterKeys } = await import("#node/cluster/replication/cluster-keys.ts");

@@ -7,7 +7,7 @@ import { withSocketPath } from "#common/process/socket-path.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { Membership } from "#node/monitoring/node-view.ts";
-import type { ServerStatus } from "#node/serving/child-servers/server-view.ts";
+import type { ServerStatus } from "#node/monitoring/server-view.ts";
 
 /** A node responds within milliseconds, unless its disk hangs. */
 const RESPONSE_TIMEOUT_MS = 5_000;

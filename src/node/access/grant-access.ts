@@ -5,11 +5,11 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { isMarked, isMarkedFor } from "#common/protocol/model/chunk-ids.ts";
 import { namespaceOf, parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import type { UploadRestriction } from "#node/chunks/chunk-store.ts";
+import type { Grant } from "#node/coherence/sessions/grant.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { GrantSpace } from "#node/space/grant-space.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
-import type { Grant } from "./grant.ts";
 
 /** A request beyond a grant's scope. The audit log records it whatever its code is. */
 export class ScopeError extends NodeError {}

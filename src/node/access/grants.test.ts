@@ -1,6 +1,6 @@
 /** The end of a revoked grant's sessions, on a fake clock. The node checks once a second. */
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { Grant } from "./grant.ts";
+import { Grant } from "#node/coherence/sessions/grant.ts";
 import { Grants } from "./grants.ts";
 
 const CHECK_MS = 1_000;

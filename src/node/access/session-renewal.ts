@@ -14,9 +14,9 @@ import { type GrantedNamespace, scopeOfCertificate, uncovered } from "#common/pk
 import { signerOf } from "#common/pki/renewal-proof.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import { Grant, grantOfMarks, isGrantMark, successorOfMarks } from "#node/coherence/sessions/grant.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
-import { Grant, grantOfMarks, isGrantMark, successorOfMarks } from "./grant.ts";
 import { GrantAccess, ScopeError } from "./grant-access.ts";
 
 /** `access` belongs to the new grant. `ca` is the cluster's CA certificate. @throws NodeError */

@@ -11,9 +11,9 @@ import { replaceFile } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { CHUNK_PARTS, KIB, MIB } from "#common/protocol/limits.ts";
 import type { LocalShards } from "#node/cluster/member.ts";
-import type { ScrubPosition, ScrubStep } from "#node/metadata/engine.ts";
 import { type Findings, type ShardName, savedFindingsSchema } from "#node/health/findings.ts";
 import { nodeCounts } from "#node/health/node-counts.ts";
+import type { ScrubPosition, ScrubStep } from "#node/metadata/engine.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 
 const RATE_DEFAULT_BYTES = 10 * MIB;

@@ -3,9 +3,9 @@
 import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { clusterTables } from "#node/cluster/status/tables.ts";
-import { serverTables, withServers } from "#node/serving/child-servers/server-view.ts";
 import { listNamespaces } from "./namespace-numbers.ts";
 import { diskOf, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
+import { serverTables, withServers } from "./server-view.ts";
 
 /** The most namespaces on the dashboard. The metrics have more. */
 const NAMESPACES_MAX = 50;

@@ -15,8 +15,8 @@ import type { Monitor } from "#node/cluster/member.ts";
 import type { ClusterView } from "#node/cluster/status/monitor.ts";
 import { DORMANT_AFTER_MS, type Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { DiskSpace } from "#node/disk/disk-space.ts";
+import { nodeCounts } from "#node/health/node-counts.ts";
 import type { Protection } from "#node/recovery/protection.ts";
-import { serverProblems, type ViewedServers } from "#node/serving/child-servers/server-view.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
 import type { Usage } from "#node/space/space-account.ts";
 import { READ_AT_ONCE_MAX } from "#node/space/tenant-usage.ts";
@@ -24,7 +24,7 @@ import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { BusiestClients } from "./clients/busiest-clients.ts";
 import type { GrantCounts } from "./grant-counts.ts";
-import { nodeCounts } from "#node/health/node-counts.ts";
+import { serverProblems, type ViewedServers } from "./server-view.ts";
 import type { StoreProbe } from "./store-probe.ts";
 
 /** The busiest tenants have their own time series. The rest are summed as "(others)", which is not a valid tenant name. */

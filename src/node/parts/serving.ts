@@ -2,11 +2,11 @@
 
 import { withTimeout } from "#common/async/timeout.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { ViewedServers } from "#node/monitoring/server-view.ts";
+import { NO_SERVERS } from "#node/monitoring/server-view.ts";
 import type { NodeStorage, StorageNodeOptions } from "#node/node-storage.ts";
 import { AdmissionControl } from "#node/serving/admission.ts";
 import { ChildServers, removeServersFiles } from "#node/serving/child-servers/child-servers.ts";
-import type { ViewedServers } from "#node/serving/child-servers/server-view.ts";
-import { NO_SERVERS } from "#node/serving/child-servers/server-view.ts";
 import type { ChunkServices } from "#node/serving/chunk-server/chunk-connection.ts";
 import { ChunkServer } from "#node/serving/chunk-server/chunk-server.ts";
 import { NodeAuthority } from "#node/serving/chunk-server/node-authority.ts";

@@ -1,11 +1,11 @@
 /** Connects a running node's safeguards, garbage collection and metadata backups, and reports their state. */
 import { readCluster } from "#common/pki/cluster.ts";
 import type { Member } from "#node/cluster/member.ts";
-import type { DiskReserve } from "#node/disk/disk-reserve.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import type { DiskReserve } from "#node/disk/disk-reserve.ts";
+import type { Findings } from "#node/health/findings.ts";
 import { type GarbageCollector, GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
-import type { Findings } from "#node/health/findings.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { EarlyBackups } from "./backup/early-backups.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "./backup/metadata-backups.ts";

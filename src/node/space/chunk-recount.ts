@@ -15,7 +15,7 @@ import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "#node/chunks/listing.ts";
 import type { Shard } from "#node/metadata/engine.ts";
 import { chunkName } from "#node/metadata/tables/chunk-list.ts";
-import type { ChunkIndex } from "#node/tenant/references/chunk-index.ts";
+import type { ChunkIndex } from "#node/references/chunk-index.ts";
 
 /** Chunks that are looked up together, because there may be thousands of namespaces, most of them closed. */
 const PAGE_CHUNKS = 16_384;

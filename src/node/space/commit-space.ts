@@ -8,8 +8,8 @@ import type { CommitResult, Delta } from "#common/protocol/messages.ts";
 import type { QuotaScope } from "#common/protocol/model/volumes.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { CommitRequest, Growth } from "#node/metadata/engine.ts";
-import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Reservation, SpaceAccount } from "./space-account.ts";
+import type { SpaceNamespace } from "./space-namespaces.ts";
 
 /** How the shard reports back. */
 export type CommitHooks = Pick<CommitRequest, "admit" | "onApplied">;
@@ -29,7 +29,7 @@ const OUTDATED = new NodeError("over_quota", "the delta has outgrown its reserva
 /** @throws NodeError "over_quota", and the errors of `commit` */
 export async function commitWithinQuotas(
   { ofNamespace, ofTenant, chunkCharge, scope }: Accounts,
-  namespace: Namespace,
+  namespace: SpaceNamespace,
   session: Session,
   delta: Delta,
   commit: (hooks: CommitHooks) => Promise<CommitResult>,

@@ -6,11 +6,11 @@
  */
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
-import type { Grant } from "#node/access/grant.ts";
+import type { Grant } from "#node/coherence/sessions/grant.ts";
 import { CHUNK_CHARGE_MIN_BYTES } from "#node/metadata/tables/chunk-charges.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
-import type { Namespace } from "#node/tenant/namespace-set.ts";
-import type { Tenant } from "#node/tenant/tenant.ts";
+import type { SpaceNamespace } from "./space-namespaces.ts";
+import type { SpaceTenant } from "./space-tenant.ts";
 
 /** A mount reserves about 2 % more of the tenant's space than of a namespace's. */
 const OVERHEAD_PART = 1 / 16;
@@ -24,12 +24,12 @@ const CREDIT_AHEAD_PART = 1 / 8;
 /** The bound for one request. Call a method in the same turn of the event loop as the change that it allows. */
 export class GrantSpace {
   readonly #grant: Grant;
-  readonly #tenant: Tenant;
+  readonly #tenant: SpaceTenant;
   readonly #session: Uint8Array;
-  readonly #writable: readonly Namespace[];
+  readonly #writable: readonly SpaceNamespace[];
   #boundBytes = Number.POSITIVE_INFINITY;
 
-  private constructor(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]) {
+  private constructor(grant: Grant, tenant: SpaceTenant, session: Uint8Array, writable: readonly SpaceNamespace[]) {
     this.#grant = grant;
     this.#tenant = tenant;
     this.#session = session;
@@ -37,7 +37,7 @@ export class GrantSpace {
   }
 
   /** There is no bound if one of `writable` has no limit on bytes. @throws NodeError */
-  static async of(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]): Promise<GrantSpace> {
+  static async of(grant: Grant, tenant: SpaceTenant, session: Uint8Array, writable: readonly SpaceNamespace[]): Promise<GrantSpace> {
     const space = new GrantSpace(grant, tenant, session, writable);
     await space.#measure();
     return space;

@@ -9,8 +9,8 @@ import type { EngineShard, HistoryUsage, Shard } from "#node/metadata/engine.ts"
 import { chargedBytes } from "#node/metadata/tables/chunk-charges.ts";
 import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
-import type { NamespaceSet } from "#node/tenant/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
+import type { TenantShards } from "./space-namespaces.ts";
 
 /** A request waits this long for the count: half of the time that `kiseki quota` gives a mount. */
 const WAIT_MS = 5_000;
@@ -25,7 +25,7 @@ const NOTHING_KEPT: HistoryUsage = { recordBytes: 0, chunks: new Map() };
 type Usage = ResponseOf<"snapshotUsage">;
 
 export class SnapshotUsage {
-  readonly #namespaces: Pick<NamespaceSet, "shards" | "chunkIndex">;
+  readonly #namespaces: TenantShards;
   readonly #recount: Pick<ChunkRecount, "sized">;
   /** The count that is running, or is finished and not yet returned. It is null if there is none. */
   #count: Promise<Usage> | null = null;
@@ -33,7 +33,7 @@ export class SnapshotUsage {
   /** Each count is valid while its shard has the same `state`. */
   readonly #cached = new WeakMap<Shard, { readonly state: unknown; readonly usage: HistoryUsage }>();
 
-  constructor(namespaces: Pick<NamespaceSet, "shards" | "chunkIndex">, recount: Pick<ChunkRecount, "sized">) {
+  constructor(namespaces: TenantShards, recount: Pick<ChunkRecount, "sized">) {
     this.#namespaces = namespaces;
     this.#recount = recount;
   }

@@ -12,8 +12,8 @@ import { minOf } from "#common/arrays.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
-import type { Namespace } from "#node/tenant/namespace-set.ts";
-import type { Tenant } from "#node/tenant/tenant.ts";
+import type { SpaceNamespace } from "./space-namespaces.ts";
+import type { SpaceTenant } from "./space-tenant.ts";
 import { type SpaceBound, spareBytes } from "./spare-share.ts";
 
 /** These three bound what a paused or faulty client can keep from the work of others. */
@@ -33,14 +33,14 @@ const BACKUP_FREE_PART = 0.04;
 interface Collector {
   readonly isHeld: boolean;
   readonly isHeldByBackup: boolean;
-  hurry(tenant: Tenant): void;
+  hurry(tenant: SpaceTenant): void;
 }
 
 /** All times in this file are those of performance.now(). */
 interface Loan {
   readonly session: Session;
   readonly id: number;
-  readonly namespace: Namespace;
+  readonly namespace: SpaceNamespace;
   readonly bytes: number;
   readonly endMs: number;
 }
@@ -56,19 +56,19 @@ interface Work {
 const bytesOf = (loans: readonly Loan[]): number => loans.reduce((sum, { bytes }) => sum + bytes, 0);
 
 export class SpareSpace {
-  readonly #tenants: ReadonlyMap<string, Tenant>;
+  readonly #tenants: ReadonlyMap<string, SpaceTenant>;
   readonly #collector: Collector;
-  readonly #work = new WeakMap<Tenant, Work>();
+  readonly #work = new WeakMap<SpaceTenant, Work>();
   /** When background work in a namespace last asked for a loan, or returned one. */
-  readonly #askedAtMs = new WeakMap<Namespace, number>();
+  readonly #askedAtMs = new WeakMap<SpaceNamespace, number>();
 
-  constructor(tenants: ReadonlyMap<string, Tenant>, collector: Collector) {
+  constructor(tenants: ReadonlyMap<string, SpaceTenant>, collector: Collector) {
     this.#tenants = tenants;
     this.#collector = collector;
   }
 
   /** See the message `spareBorrow`. @throws NodeError */
-  async borrow(tenant: Tenant, session: Session, request: RequestOf<"spareBorrow">): Promise<ResponseOf<"spareBorrow">> {
+  async borrow(tenant: SpaceTenant, session: Session, request: RequestOf<"spareBorrow">): Promise<ResponseOf<"spareBorrow">> {
     const { ns, loan: id, bytes } = request;
     this.#endLoan(tenant, session, id);
     const asking = tenant.find(ns);
@@ -94,20 +94,20 @@ export class SpareSpace {
   }
 
   /** See the message `spareRecall`. @returns whether space is about to come back */
-  recall(tenant: Tenant, session: Session, { ns, overQuota }: RequestOf<"spareRecall">): boolean {
+  recall(tenant: SpaceTenant, session: Session, { ns, overQuota }: RequestOf<"spareRecall">): boolean {
     if (overQuota && this.#isFullByItself(tenant, ns)) return false;
     return (overQuota ? [tenant] : this.#onDiskOf(tenant)).map((one) => this.#recallFrom(one, session)).includes(true);
   }
 
   /** Whether the namespace's own quota has refused a write, and it has no background work. The work of others cannot return such space. */
-  #isFullByItself(tenant: Tenant, ns: string): boolean {
+  #isFullByItself(tenant: SpaceTenant, ns: string): boolean {
     const namespace = tenant.find(ns);
     if (namespace === undefined || !tenant.quotas.isLimited(namespace)) return false;
     const lastMs = Math.max(tenant.space.refusedAtMs, this.#askedAtMs.get(namespace) ?? Number.NEGATIVE_INFINITY);
     return performance.now() - lastMs > LOAN_MAX_MS;
   }
 
-  #recallFrom(tenant: Tenant, session: Session): boolean {
+  #recallFrom(tenant: SpaceTenant, session: Session): boolean {
     const [work, nowMs] = [this.#workOf(tenant), performance.now()];
     const isCollectable = tenant.replaced.garbageBytes > 0 && !this.#collector.isHeld;
     if (work.loans.length === 0 && nowMs >= work.settledAtMs && !isCollectable) return false;
@@ -118,7 +118,7 @@ export class SpareSpace {
   }
 
   /** Hurries garbage collection if that will help. @returns what the work is up against */
-  #awaitSpace(tenant: Tenant, { takenBytes }: SpaceBound, isDisk: boolean): ResponseOf<"spareBorrow">["obstacle"] {
+  #awaitSpace(tenant: SpaceTenant, { takenBytes }: SpaceBound, isDisk: boolean): ResponseOf<"spareBorrow">["obstacle"] {
     if (this.#collector.isHeldByBackup) return "backup";
     const isSettled = takenBytes === 0 && performance.now() >= this.#workOf(tenant).settledAtMs;
     if (isSettled || this.#collector.isHeld) return isDisk ? "disk" : "quota";
@@ -126,7 +126,7 @@ export class SpareSpace {
     return "collection";
   }
 
-  #diskBound(tenant: Tenant, session: Session): SpaceBound {
+  #diskBound(tenant: SpaceTenant, session: Session): SpaceBound {
     const { totalBytes, freeBytes } = tenant.chunks.space();
     const promisedBytes = tenant.chunks.promised.bytes - tenant.space.credits.of(session.id);
     return {
@@ -136,15 +136,15 @@ export class SpareSpace {
   }
 
   /** The tenants whose chunks share a disk or a store with this one's. */
-  #onDiskOf(tenant: Tenant): Tenant[] {
+  #onDiskOf(tenant: SpaceTenant): SpaceTenant[] {
     return [...this.#tenants.values()].filter(({ chunks }) => chunks.promised === tenant.chunks.promised);
   }
 
-  #takenBy(tenant: Tenant): number {
+  #takenBy(tenant: SpaceTenant): number {
     return bytesOf(this.#workOf(tenant).loans) + tenant.replaced.garbageBytes;
   }
 
-  #endLoan(tenant: Tenant, session: Session, id: number): void {
+  #endLoan(tenant: SpaceTenant, session: Session, id: number): void {
     const work = this.#workOf(tenant);
     const others = work.loans.filter((loan) => loan.session !== session || loan.id !== id);
     if (others.length < work.loans.length) work.settledAtMs = performance.now() + SETTLE_MS;
@@ -152,7 +152,7 @@ export class SpareSpace {
   }
 
   /** Returns the tenant's state, and drops the loans that have expired. */
-  #workOf(tenant: Tenant): Work {
+  #workOf(tenant: SpaceTenant): Work {
     const work = this.#work.getOrInsertComputed(tenant, () => ({ loans: [], settledAtMs: 0, recall: null }));
     work.loans = work.loans.filter(({ session, endMs }) => !session.ended && performance.now() < endMs);
     return work;

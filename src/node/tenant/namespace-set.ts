@@ -15,11 +15,11 @@ import type { Mounts } from "#node/coherence/open-files/mounts.ts";
 import { UnlinkedFiles } from "#node/coherence/open-files/unlinked-files.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { EngineShard, MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
+import type { ChunkHolds } from "#node/references/chunk-holds.ts";
+import { ChunkIndex } from "#node/references/chunk-index.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
 import type { TenantUsage } from "#node/space/tenant-usage.ts";
 import { NamespaceSnapshots } from "./namespace-snapshots.ts";
-import type { ChunkHolds } from "./references/chunk-holds.ts";
-import { ChunkIndex } from "./references/chunk-index.ts";
 
 export interface Namespace {
   readonly name: string;

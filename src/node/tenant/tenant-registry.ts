@@ -5,19 +5,27 @@
 
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import type { Member } from "#node/cluster/member.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import type { DiskReserve } from "#node/disk/disk-reserve.ts";
-import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
+import { DEFAULT_NAMESPACE, type MetadataEngine } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { LimitsStore } from "#node/space/limits.ts";
 import { type FencedStores, openTenant } from "./open-tenants.ts";
-import type { Tenant } from "./tenant.ts";
+import type { Tenant, TenantSettings } from "./tenant.ts";
+
+/** Creates the tenants of a single node or of a cluster. ../cluster implements it. */
+export interface TenantFactory {
+  /** Whether a client's first contact creates its tenant. If not, a replica creates a tenant when it becomes its first owner. */
+  readonly areCreatedOnContact: boolean;
+  /** Returns a Tenant that is not loaded yet. */
+  instantiate(name: string, engine: MetadataEngine, chunks: ChunkStore, settings: TenantSettings): Tenant;
+}
 
 interface RegistryParts extends FencedStores {
   readonly engine: SqliteEngine;
   readonly limits: LimitsStore;
   readonly reserve: Pick<DiskReserve, "space">;
-  readonly member: Pick<Member, "tenants">;
+  readonly member: { readonly tenants: TenantFactory };
   readonly logger: Logger;
 }
 

@@ -13,10 +13,10 @@ import { isSuperseded, parseRevocations, textOfLines } from "#common/pki/revocat
 import { grantName, grantText, parseGrant, parseGrantName, type TenantGrant } from "#common/pki/stored-grant.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { VERSION } from "#common/version.ts";
+import type { GrantSharing } from "#node/access/grant-sharing.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { RECORDS_CLUSTER_FORMAT } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";
-import type { GrantSharing } from "../member.ts";
 import { Publisher } from "../replication/publisher.ts";
 import type { SharedFiles } from "../replication/shared-files.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

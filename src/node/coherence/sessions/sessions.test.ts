@@ -7,7 +7,7 @@ import { inodeKey, orphanKey } from "#common/protocol/model/record-keys.ts";
 import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
 import { HOLDS_DUPLICATES } from "#node/datadir/session-state.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
-import { ChunkHolds } from "#node/tenant/references/chunk-holds.ts";
+import { ChunkHolds } from "#node/references/chunk-holds.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
 import type { Session } from "./session.ts";

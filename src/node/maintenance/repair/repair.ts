@@ -13,10 +13,10 @@ import { databaseFailure, diskRemedyOf } from "#common/sqlite/database-failure.t
 import { describeBadPages } from "#common/sqlite/database-files.ts";
 import { LEDGER_REMEDY } from "#node/chunks/fence/own-ledger.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { DiskReserve } from "#node/disk/disk-reserve.ts";
 import { forgetSumsAfterRollback } from "#node/datadir/earlier-release.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { overwriteFile } from "#node/datadir/overwrite-file.ts";
+import { DiskReserve } from "#node/disk/disk-reserve.ts";
 import { markUnfinished } from "#node/metadata/checkpoint/wal.ts";
 import { retiredShard, shardFiles } from "#node/metadata/sqlite/engine.ts";
 import { ShardLock } from "#node/metadata/sqlite/shard-lock.ts";

@@ -1,6 +1,6 @@
 /**
  * Keeps the metadata backup whole while compaction and key rotation replace the chunks that it refers to. Garbage collection spares those
- * chunks (tenant/references/replaced-chunks.ts) until the next backup. That backup comes ahead of the interval only if their space is
+ * chunks (references/replaced-chunks.ts) until the next backup. That backup comes ahead of the interval only if their space is
  * needed, or exceeds the size of the backup.
  *
  * Their ids are only in memory. So the backup itself gets a mark before the first of them is replaced, and a node that finds this mark after

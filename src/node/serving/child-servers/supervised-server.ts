@@ -17,10 +17,11 @@ import type { AuditLog } from "#node/access/audit-log.ts";
 import type { RevocationCheck } from "#node/access/revocation-check.ts";
 import type { CacheIndex, CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
 import { addCounts, NO_SERVER_COUNTS } from "#node/health/node-counts.ts";
+import type { ServerReport, ServerTotals } from "#node/monitoring/server-report.ts";
+import type { ViewedServer } from "#node/monitoring/server-view.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import { Calls, type Channel } from "./channel.ts";
-import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
-import type { ViewedServer } from "./server-view.ts";
+import type { NodeCalls, ServerCalls, ServerSettings } from "./messages.ts";
 
 /** A server that has missed this many checks in a row is replaced. They are counted, not timed, so that a frozen node blames no server. */
 const MISSED_CHECKS_MAX = 10;

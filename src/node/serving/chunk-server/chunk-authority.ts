@@ -4,8 +4,8 @@
  */
 import type { GrantScope } from "#common/pki/grant-scope.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
-import type { GrantValidity } from "#node/access/grant.ts";
 import type { WriteTurn } from "#node/chunks/chunk-store.ts";
+import type { GrantValidity } from "#node/coherence/sessions/grant.ts";
 import type { Referral } from "#node/space/held-allowance.ts";
 
 export interface GrantFacts extends GrantValidity {

@@ -13,10 +13,10 @@ import type { ClientOpName, FrameHandler, FrameSession, Reply } from "#common/tr
 import type { Payer } from "#common/transport/rpc-server/load.ts";
 import type { AuditedPeer, AuditLog } from "#node/access/audit-log.ts";
 import { describeRequest, isAudited, isRefusal } from "#node/access/audited-requests.ts";
-import type { GrantValidity } from "#node/access/grant.ts";
 import { ScopeError } from "#node/access/grant-access.ts";
-import type { TrafficTally } from "#node/monitoring/clients/traffic-tally.ts";
+import type { GrantValidity } from "#node/coherence/sessions/grant.ts";
 import { nodeCounts } from "#node/health/node-counts.ts";
+import type { TrafficTally } from "#node/monitoring/clients/traffic-tally.ts";
 import { DONE, then } from "#node/replies.ts";
 import type { AdmissionControl } from "../admission.ts";
 import { chunkReply } from "../chunk-reply.ts";

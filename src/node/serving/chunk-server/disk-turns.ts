@@ -9,8 +9,9 @@
  *
  * A turn ends only with the server's result or its death. So a frozen server holds up its tenant's writes until the node replaces it.
  */
-import { grantOfMarks } from "#node/access/grant.ts";
+
 import type { WriteTurn } from "#node/chunks/chunk-store.ts";
+import { grantOfMarks } from "#node/coherence/sessions/grant.ts";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { Referral } from "#node/space/held-allowance.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";

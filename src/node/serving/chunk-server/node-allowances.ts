@@ -11,9 +11,9 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { AllowanceRenewal, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import type { Member } from "#node/cluster/member.ts";
 import { HeldAllowance } from "#node/space/held-allowance.ts";
-import { type RenewalParts, renewAllowance } from "#node/space/renew-allowance.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { ChunkClient } from "./chunk-authority.ts";
+import { type RenewalParts, renewAllowance } from "./renew-allowance.ts";
 
 interface AllowanceParts extends RenewalParts {
   readonly member: Pick<Member, "lease" | "nodes" | "peers">;

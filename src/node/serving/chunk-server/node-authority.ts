@@ -25,12 +25,12 @@ import { CHUNK_CHARGE_MIN_BYTES } from "#node/metadata/tables/chunk-charges.ts";
 import type { Referral } from "#node/space/held-allowance.ts";
 import { type HeldAllowance, NO_OWNER } from "#node/space/held-allowance.ts";
 import { type LimitsStore, limitsOfNamespace } from "#node/space/limits.ts";
-import type { RenewalParts } from "#node/space/renew-allowance.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
 import { ChunkLookups } from "./chunk-lookups.ts";
 import { beginTurn, type RunningTurn } from "./disk-turns.ts";
 import { NodeAllowances } from "./node-allowances.ts";
+import type { RenewalParts } from "./renew-allowance.ts";
 
 /** A child whose parent is frozen stops serving after this time. */
 const FACTS_VALID_MS = 1_000;

@@ -15,8 +15,8 @@ import { parseSnapshotAddress, type SnapshotReadOp } from "#common/protocol/mode
 import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
 import { ScopeError } from "#node/access/grant-access.ts";
 import type { Tenants } from "#node/cluster/member.ts";
-import type { MetadataEngine } from "#node/metadata/engine.ts";
 import { nodeCounts } from "#node/health/node-counts.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
 import type { ChunkClient } from "../chunk-server/chunk-authority.ts";
 import { snapshotReadHandlers } from "./handlers/snapshot-reads.ts";
 

@@ -2,7 +2,7 @@
 
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkReceipt, CommitResult } from "#common/protocol/messages.ts";
-import { missingChunk } from "#node/tenant/references/require-chunks.ts";
+import { missingChunk } from "#node/references/require-chunks.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { recordDuplicate } from "./duplicates.ts";
 

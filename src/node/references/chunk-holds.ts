@@ -5,7 +5,7 @@
  * grant has ended.
  */
 import { violated } from "#common/metrics/invariants.ts";
-import type { GrantValidity } from "#node/access/grant.ts";
+import type { GrantValidity } from "#node/coherence/sessions/grant.ts";
 import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 
 /** Retention of a lost session's uploads. A client that returns from an outage commits them first. */

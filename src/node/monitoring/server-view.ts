@@ -3,7 +3,7 @@
 import type { PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { addCounts, nodeCounts, serverCounts } from "#node/health/node-counts.ts";
-import type { ServerReport } from "./messages.ts";
+import type { ServerReport } from "./server-report.ts";
 
 export interface ViewedServer {
   /** The server's port, or null until it has listened once. */

@@ -11,13 +11,13 @@ import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunk
 import type { ChunkSize, Shard } from "#node/metadata/engine.ts";
 import { chargedBytes } from "#node/metadata/tables/chunk-charges.ts";
 import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { ChunkHolds } from "#node/references/chunk-holds.ts";
+import { ChunkPins } from "#node/references/chunk-pins.ts";
+import { ReplacedChunks } from "#node/references/replaced-chunks.ts";
+import { requireChunks } from "#node/references/require-chunks.ts";
 import type { ChunkUsage } from "#node/space/chunk-usage.ts";
 import type { Reservation, SpaceAccount } from "#node/space/space-account.ts";
-import type { NamespaceSet } from "../namespace-set.ts";
-import type { ChunkHolds } from "./chunk-holds.ts";
-import { ChunkPins } from "./chunk-pins.ts";
-import { ReplacedChunks } from "./replaced-chunks.ts";
-import { requireChunks } from "./require-chunks.ts";
+import type { NamespaceSet } from "./namespace-set.ts";
 
 /** Lookups between two turns of the event loop, at 3 us each. */
 const STEP_LOOKUPS = 1_024;

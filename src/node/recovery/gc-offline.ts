@@ -12,17 +12,17 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
-import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { Findings } from "#node/health/findings.ts";
-import { EarlyBackups } from "#node/recovery/backup/early-backups.ts";
-import { MetadataBackups, removeMetadataCopy } from "#node/recovery/backup/metadata-backups.ts";
-import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";
+import { askNode, errorOf } from "#node/maintenance/control-client.ts";
+import type { Returning } from "#node/maintenance/disposal.ts";
+import { ALWAYS, GarbageCollector } from "#node/maintenance/gc.ts";
+import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
-import { askNode, errorOf } from "./control-client.ts";
-import type { Returning } from "./disposal.ts";
-import { ALWAYS, GarbageCollector } from "./gc.ts";
-import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
+import { EarlyBackups } from "./backup/early-backups.ts";
+import { MetadataBackups, removeMetadataCopy } from "./backup/metadata-backups.ts";
+import { MetadataObjects } from "./backup/metadata-objects.ts";
 
 const SILENT = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 

@@ -2,14 +2,14 @@
 import { scopeOfUris } from "#common/pki/grant-scope.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "#common/protocol/messages.ts";
-import { type Grant, grantOfMarks } from "#node/access/grant.ts";
 import { GrantAccess } from "#node/access/grant-access.ts";
 import type { Grants } from "#node/access/grants.ts";
 import type { Receipts } from "#node/cluster/chunks/receipts.ts";
+import { type Grant, grantOfMarks } from "#node/coherence/sessions/grant.ts";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
+import { ALLOWANCE_VALID_MS, type RecallAllowance } from "#node/space/allowances.ts";
+import type { GrantSpace } from "#node/space/grant-space.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
-import { ALLOWANCE_VALID_MS, type RecallAllowance } from "./allowances.ts";
-import type { GrantSpace } from "./grant-space.ts";
 
 export interface RenewalParts {
   readonly receipts: Receipts;

@@ -1,6 +1,6 @@
 /** One grant, shared by all its connections to this node. */
 import type { GrantedNamespace, GrantScope } from "#common/pki/grant-scope.ts";
-import { RecallBudget } from "#node/coherence/sessions/recall-budget.ts";
+import { RecallBudget } from "./recall-budget.ts";
 
 /** Starts the mark that binds a session to a grant, also across a restart or failover: grant:<serial>:<expiry>. */
 const MARK_PREFIX = "grant:";
