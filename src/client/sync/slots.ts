@@ -1,26 +1,6 @@
 /** Bounds on the work in progress. */
 import { Slots } from "#common/async/slots.ts";
 
-const SLICE_MS = 10;
-
-/** Local calls block, so without pauses no timer, signal or lease renewal would run. The users of one instance share a slice of each turn. */
-export class TimeSlices {
-  #pause: Promise<void> | undefined;
-  #endMs = 0;
-
-  pause(): Promise<void> | undefined {
-    if (performance.now() < this.#endMs) return undefined;
-    this.#pause ??= new Promise((resolve) => {
-      setImmediate(() => {
-        this.#pause = undefined;
-        this.#endMs = performance.now() + SLICE_MS;
-        resolve();
-      });
-    });
-    return this.#pause;
-  }
-}
-
 /** Concurrent tasks, each of which holds a slot. */
 export class Tasks {
   readonly #running = new Set<Promise<unknown>>();

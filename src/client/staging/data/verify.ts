@@ -6,12 +6,12 @@ import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { decodeSums } from "#client/crypto/block-protection.ts";
 import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { TimeSlices } from "#common/async/time-slices.ts";
 import { messageOf } from "#common/message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { isImage, type Place } from "../manifest/chunk-places.ts";
 import { type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
-import { Pacer } from "../pacer.ts";
 import { CellWindow } from "./cell-window.ts";
 import { DataFile, type Range } from "./data-file.ts";
 import type { PoolFiles } from "./pool-files.ts";
@@ -70,10 +70,10 @@ export function* gapsIn(manifest: Manifest, file: number, size: number): Generat
 }
 
 /** Whether an image that has all its chunks is zero elsewhere. */
-async function areHolesZero(manifest: Manifest, file: number, data: DataFile, pacer: Pacer): Promise<boolean> {
+async function areHolesZero(manifest: Manifest, file: number, data: DataFile, slices: TimeSlices): Promise<boolean> {
   for (const gap of gapsIn(manifest, file, data.size)) {
     if (!(await data.isZero(gap))) return false;
-    await pacer.pace();
+    await slices.pause();
   }
   return true;
 }
@@ -94,11 +94,11 @@ export interface VerifyOptions {
 /** Reads all data of a manifest, and advances its `verifiedIno`. @throws ManifestError; the signal's reason */
 export async function verifyData(options: VerifyOptions): Promise<void> {
   const { manifest, arena, signal } = options;
-  const pacer = new Pacer(signal);
+  const slices = new TimeSlices(signal);
   await using window = new CellWindow(arena, signal);
   let started = 0;
   for (const file of manifest.places.files()) {
-    await verifyFile(options, file, window, pacer);
+    await verifyFile(options, file, window, slices);
     if (++started % FILES_AT_ONCE !== 0 && file > 0) continue;
     await window.finish();
     manifest.verifiedIno = Math.max(manifest.verifiedIno, file > 0 ? file : Number.MAX_SAFE_INTEGER);
@@ -109,9 +109,9 @@ export async function verifyData(options: VerifyOptions): Promise<void> {
 
 /** Whether a data file was deleted or truncated, as by a cleaner. It reads no data. @throws as verifyData */
 export async function hasLostFiles({ manifest, files, signal }: VerifyOptions): Promise<boolean> {
-  const pacer = new Pacer(signal);
+  const slices = new TimeSlices(signal);
   for (const file of manifest.places.files()) {
-    await pacer.pace();
+    await slices.pause();
     const last = manifest.places.lastIn(file);
     const found = last && (await stat(files.pathOf(manifest.name, last)).catch(() => null));
     if (last !== null && (found?.size ?? 0) < last.offset + last.bytes) return true;
@@ -122,11 +122,11 @@ export async function hasLostFiles({ manifest, files, signal }: VerifyOptions): 
 /** Reads one image of a manifest. @throws as verifyData */
 export async function verifyImage(options: VerifyOptions, ino: number): Promise<void> {
   await using window = new CellWindow(options.arena, options.signal);
-  await verifyFile(options, ino, window, new Pacer(options.signal));
+  await verifyFile(options, ino, window, new TimeSlices(options.signal));
   await window.finish();
 }
 
-async function verifyFile(options: VerifyOptions, file: number, window: CellWindow, pacer: Pacer): Promise<void> {
+async function verifyFile(options: VerifyOptions, file: number, window: CellWindow, slices: TimeSlices): Promise<void> {
   const { manifest, files, disk, arena, signal, onFault, onCorrupt } = options;
   const [first] = manifest.places.inFile(file);
   if (first === undefined) return;
@@ -141,11 +141,11 @@ async function verifyFile(options: VerifyOptions, file: number, window: CellWind
     isReported = true;
     for (const place of places) onCorrupt(place);
   };
-  const opened = await openChecked(options, first, path, pacer);
+  const opened = await openChecked(options, first, path, slices);
   if ("why" in opened) {
     for (const place of manifest.places.inFile(file)) {
       reject([place], opened.kind, opened.why);
-      await pacer.pace();
+      await slices.pause();
     }
     return;
   }
@@ -156,7 +156,7 @@ async function verifyFile(options: VerifyOptions, file: number, window: CellWind
     if (--unfinished === 0 && opened.stamp !== null && !isReported && !signal.aborted) recordStamp(options, file, path, opened.stamp);
   };
   for (const { places, blocks } of batchesOf(manifest, file)) {
-    await pacer.pace();
+    await slices.pause();
     unfinished++;
     await window.start(blocks, async (cells) => {
       using held = data.retain();
@@ -189,7 +189,7 @@ async function openChecked(
   { manifest, canonical, signal }: VerifyOptions,
   first: Place,
   path: string,
-  pacer: Pacer,
+  slices: TimeSlices,
 ): Promise<{ data: DataFile; stamp: string | null } | { kind: FaultKind; why: string }> {
   const row = isImage(first) && manifest.isComplete ? manifest.inode(first.file) : null;
   const size = row?.state === StageState.staged ? Number(manifest.attributes(canonical, row.ino).size) : null;
@@ -197,7 +197,7 @@ async function openChecked(
     using data = new DataFile(path, "read");
     const stamp = size === null ? null : data.stamp;
     if (size !== null && data.size !== size) return { kind: "short", why: "has the wrong size" };
-    if (size !== null && row?.bytes !== size && !(await areHolesZero(manifest, first.file, data, pacer)))
+    if (size !== null && row?.bytes !== size && !(await areHolesZero(manifest, first.file, data, slices)))
       return { kind: "crc", why: "a hole contains data" };
     return { data: data.retain(), stamp };
   } catch (error) {

@@ -1,5 +1,6 @@
 /** Reads all of a kept pool. */
 import { blocksOf } from "#client/crypto/block-protection.ts";
+import { TimeSlices } from "#common/async/time-slices.ts";
 import { dentryPrefix, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { Canonical } from "../canonical/canonical.ts";
@@ -7,7 +8,6 @@ import { PoolFiles } from "../data/pool-files.ts";
 import { type Verifier, verifyData } from "../data/verify.ts";
 import type { KeptHome } from "../manifest/kept-home.ts";
 import { DataKind, type Manifest } from "../manifest/manifest.ts";
-import { Pacer } from "../pacer.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 
 /** Whether all blocks in the packs pass their authentication. @throws ManifestError, the signal's reason */
@@ -34,10 +34,10 @@ export async function arePacksIntact(
 
 /** Decrypts the records and the content that a complete manifest has. @throws ManifestError, the signal's reason */
 export async function readAllRecords(manifest: Manifest, signal: AbortSignal): Promise<void> {
-  const pacer = new Pacer(signal);
+  const slices = new TimeSlices(signal);
   for (const row of manifest.inodes()) {
     manifest.decoded?.inlineRegion(row)?.fill(0);
     for (const prefix of [inodePrefix(row.ino), ...(row.kind === DataKind.directory ? [dentryPrefix(row.ino)] : [])])
-      for (const _ of manifest.records.all(prefix)) await pacer.pace();
+      for (const _ of manifest.records.all(prefix)) await slices.pause();
   }
 }
