@@ -10,6 +10,7 @@ tenant_of_account() {
     return 1
   fi
   text=${text#$'\xef\xbb\xbf'}
+  text=${text//$'\r\n'/$'\n'}
   while IFS=$' \t' read -r account tenant rest; do
     number=$((number + 1))
     [[ -n $account && $account != '#'* ]] || continue
@@ -25,6 +26,6 @@ tenant_of_account() {
       printf 'kiseki: %s, line %s: %s\n' "$file" "$number" "$problem" >&2
       return 1
     fi
-  done <<<"${text//$'\r'/}"
+  done <<<"${text//$'\r'/$'\n'}"
   printf '%s' "$found"
 }

@@ -487,12 +487,12 @@ for (const variant of VARIANTS) {
   });
 }
 
-test("account names are only text; a BOM and CRLF in their list are ignored, and an invalid list is refused", async () => {
+test("account names are only text; a BOM, CRLF and CR in their list are accepted, and an invalid list is refused", async () => {
   const lookUp = (list: string, account: string, filter = "cat") =>
     slurm.root(`${filter} > /tmp/accounts; . ${SCRIPTS}/accounts.sh; tenant_of_account /tmp/accounts '${account}'`, list);
   const clean = "007 a\n\n # a note\n7\tb # another\n1e3 c\n* d\n$(id) e\nOptics f\n-n 010\nphysík g";
   const listed = { "007": "a", 7: "b", "1e3": "c", "*": "d", "$(id)": "e", optics: "f", "-n": "010", physík: "g" };
-  for (const list of [clean, `\ufeff${clean.replaceAll("\n", "\r\n")}\r\n`]) {
+  for (const list of [clean, `\ufeff${clean.replaceAll("\n", "\r\n")}\r\n`, `# accounts\r${clean.replaceAll("\n", "\r")}`]) {
     for (const [account, stdout] of Object.entries({ ...listed, 1000: "", "0.7": "", "opt*": "", "#": "", "": "" })) {
       expect(await lookUp(list, account), account).toMatchObject({ status: 0, stdout, stderr: "" });
     }
