@@ -27,6 +27,7 @@ export class RunLog {
     this.#results.push(result);
     if (!result.hasPassed) this.#printOutput(result);
     this.#print(`${result.hasPassed ? "ok  " : "FAIL"} ${result.name}  (${result.counts.passed} passed, ${result.seconds.toFixed(1)} s)`);
+    if (result.remark !== undefined) this.#print(`     ${result.remark}`);
   }
 
   /** The times of the results that passed. A failure may have ended early, or waited for a time limit. */

@@ -14,22 +14,29 @@ export class MountNamespace {
   /** The process that keeps the namespace after the file's own have exited. It is null if the file shares the runner's namespace. */
   readonly #holder: Bun.Subprocess | null;
 
-  private constructor(holder: Bun.Subprocess | null) {
+  /** Why the file shares the runner's namespace, or null if it has its own. */
+  readonly failure: string | null;
+
+  private constructor(holder: Bun.Subprocess | null, failure: string | null = null) {
     this.#holder = holder;
+    this.failure = failure;
     this.via = holder === null ? [] : ["nsenter", `--target=${holder.pid}`, "--mount", "--root", "--wd"];
   }
 
   /** Without the privilege for a new namespace, the result stands for the runner's own. */
   static async create(): Promise<MountNamespace> {
-    if (Bun.which("unshare") === null || Bun.which("nsenter") === null) return new MountNamespace(null);
+    if (Bun.which("unshare") === null || Bun.which("nsenter") === null) return new MountNamespace(null, "unshare or nsenter is missing");
     // The holder exits with the runner, which closes its input. It is detached so that it outlives a Ctrl-C.
-    const holder = Bun.spawn(["unshare", "--mount", "--propagation", "slave", "sh", "-c", `${OWN_RUNTIME_DIRECTORY}; echo; read line`], {
-      cwd: REPO,
-      stdio: ["pipe", "pipe", "ignore"],
-      detached: true,
-    });
+    const holder = Bun.spawn(
+      ["unshare", "--mount", "--propagation", "slave", "sh", "-c", `${OWN_RUNTIME_DIRECTORY} && echo && read line`],
+      {
+        cwd: REPO,
+        stdio: ["pipe", "pipe", "pipe"],
+        detached: true,
+      },
+    );
     const { done: hasFailed } = await holder.stdout.getReader().read();
-    return new MountNamespace(hasFailed ? null : holder);
+    return hasFailed ? new MountNamespace(null, (await holder.stderr.text()).trim()) : new MountNamespace(holder);
   }
 
   /** The mountpoints below `directory`, innermost first. */

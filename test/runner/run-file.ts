@@ -26,6 +26,8 @@ export interface RunOptions {
 }
 
 export interface Result extends Judgement, Time {
+  /** A circumstance that the log mentions even if the file has passed. */
+  readonly remark?: string | undefined;
   readonly name: string;
   readonly output: string;
 }
@@ -88,6 +90,7 @@ export async function runFile(job: Job, options: RunOptions, abort: AbortSignal)
   if (isDetached) rmSync(directory, { recursive: true, force: true });
   const cpuSeconds = meter?.end();
   if (aborted) return null;
+  const remark = mounts.failure === null ? undefined : `no mount namespace of its own, so other files can disturb it: ${mounts.failure}`;
   const judgement = judge({ report, output, status, signal: child.signalCode, overran: stopped, leftMounts, leftProcesses });
-  return { ...judgement, name: job.name, seconds: (performance.now() - begin) / 1000, cpuSeconds, output };
+  return { ...judgement, name: job.name, seconds: (performance.now() - begin) / 1000, cpuSeconds, output, remark };
 }
