@@ -8,10 +8,25 @@ import { STANDARD_ERROR } from "./process/standard-error.ts";
 
 /** What all code logs to. `fields.err` is serialized as an error. */
 export interface Logger {
+  /** The lowest level that is logged. Only code that must cost nothing otherwise asks for it: see isTracing. */
+  readonly level?: string;
+  trace?(fields: object, message: string): void;
   debug(fields: object, message: string): void;
   info(fields: object, message: string): void;
   warn(fields: object, message: string): void;
   error(fields: object, message: string): void;
+}
+
+export type LoggerMethod = Exclude<keyof Logger, "level">;
+
+/** Whether each call and request is to be logged. */
+export function isTracing(logger: Logger | undefined): boolean {
+  return logger?.level === "trace";
+}
+
+/** A time for the trace, to the microsecond. */
+export function roundedMs(ms: number): number {
+  return Math.round(ms * 1_000) / 1_000;
 }
 
 /** Fields that never reach the log, wherever an object with them is logged, up to two levels deep. */

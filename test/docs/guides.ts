@@ -215,6 +215,12 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     },
     commands: { "--replace --all": hasLabels("/mnt/data/train"), "cluster status": REPEATED, "cluster upgrade": hasResults },
   },
+  "docs/internals/DEVELOPING.md": {
+    instructions: {
+      "restart its node with": `stop_node && node_commands[/srv/kiseki]+=' --log-level trace' && start_node && ln -s $(ls -t /run/node-*.log | head -n 1) /srv/node.log`,
+      "Then, in the checkout": 'cd "$REPO" && PATH=$PATH:$REPO/node_modules/.bin',
+    },
+  },
   "docs/reference/COMPATIBILITY.md": { instructions: { "stop the node, and start it once": "stop_node" } },
   "docs/reference/OLD-RELEASES.md": { instructions: { "stop the old node": "stop_node" } },
 };

@@ -191,8 +191,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     own: [port, page?.port ?? 0, tcpDirect?.port ?? 0],
     hasTcpDirect: tcpDirect !== undefined,
   };
-  const logsDebug = ["trace", "debug"].includes(options.logLevel);
-  const chunkServers = { ...serverPortsOf(options, ports, machineSize), start: spawnServer, logsDebug };
+  const chunkServers = { ...serverPortsOf(options, ports, machineSize), start: spawnServer, logLevel: options.logLevel };
   const directory = new DataDirectory(dataDir);
   const { database, pki } = directory;
   if (page !== null && !existsSync(database)) checkPage(page);

@@ -1,5 +1,6 @@
 /** Statistics and tracing of the kernel's requests. */
 
+import { type Logger, roundedMs } from "#common/log.ts";
 import { OperationTimes } from "#common/metrics/operation-times.ts";
 import type { CallOrigin } from "./call-origin.ts";
 import type { WaitingCall } from "./waiting-calls.ts";
@@ -29,4 +30,11 @@ export class RequestWatch {
   readonly times = new OperationTimes<string>();
   /** Called for each completed request. */
   readonly watchers = new Set<(request: WatchedRequest) => void>();
+
+  /** Logs each completed request from now on. */
+  traceTo(log: Logger): void {
+    this.watchers.add(({ operation, ino, pid, ms, error, bytes }) =>
+      log.trace?.({ op: operation, ino, caller: pid, result: error ?? "ok", ms: roundedMs(ms), bytes }, "call"),
+    );
+  }
 }

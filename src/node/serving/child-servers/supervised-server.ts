@@ -224,7 +224,7 @@ export class SupervisedServer implements ViewedServer {
       cacheUsed: (keys) => ledger?.used(keys),
       cacheDrop: (key) => ledger?.drop(key),
       audit: (event) => audit.write(event),
-      log: (level, fields, message) => logger[level](fields, message),
+      log: (level, fields, message) => logger[level]?.(fields, message),
     };
   }
 
