@@ -47,10 +47,12 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     instructions: {
       "a dataset in `/mnt/lustre/imagenet`": "create_dataset /mnt/lustre/imagenet",
       "a remote from `rclone config` that has the dataset": "start_s3 && rclone copy /mnt/lustre/imagenet s3:BUCKET/imagenet",
+      "rclone 1.65 or later": 'PATH=$(dirname "$RCLONE"):$PATH',
     },
     commands: {
       " /nvme/imagenet": { check: "diff -r /mnt/lustre/imagenet /nvme/imagenet" },
       "#SBATCH": { runBy: "test/datasets/sync.test.ts" },
+      "rclone serve s3": { until: "reads_through_s3", status: 143 },
     },
     longFrom: "a remote from `rclone config` that has the dataset",
   },
@@ -98,6 +100,15 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/operate/FABRICS.md": {
     instructions: { "Stop its node": "stop_node" },
     commands: { "kiseki mount": { check: "kiseki cache stats /mnt/data | grep 'fabric net'" } },
+  },
+  "docs/operate/FIRST-CLUSTER.md": {
+    instructions: { "You need an empty bucket": "start_s3" },
+    commands: {
+      "endpoint health": REPEATED,
+      "kiseki flush": { check: "rclone ls s3:kiseki/site | grep -E '[0-9a-f]{64}$'" },
+      "cluster status": REPEATED,
+    },
+    longFrom: "You need an empty bucket",
   },
   "docs/operate/KEYS.md": {
     instructions: {
@@ -160,8 +171,18 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/operate/PROJECTS.md": {
     instructions: { "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice" },
     commands: {
+      "kiseki mount /mnt/datasets": { check: "runuser -u alice ls /mnt/datasets && ! touch /mnt/datasets/x" },
       "kiseki mount /mnt/all": { check: "touch /mnt/all/climate && ! touch /mnt/all/datasets/x" },
       "--serial": { placeholder: ["7ca8...", "$(kiseki tenant grants acme --ca /srv/kiseki/pki | awk '/alice/ { print $2 }')"] },
+    },
+  },
+  "docs/operate/QUOTAS.md": {
+    instructions: {
+      "For a user `alice`": "useradd alice",
+      "Select old files": "create_dataset /nvme/old && touch -d '1 year ago' /nvme/old/* && kiseki sync /nvme/old kiseki://default/old",
+    },
+    commands: {
+      "-delete": { check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -ctime +30 | grep -q labels` },
     },
   },
   "docs/operate/RECOVERY.md": {

@@ -121,6 +121,13 @@ start_s3() {
   repeat rclone mkdir s3:kiseki
 }
 
+# Whether the manual's `rclone serve s3` gives a file to its key, and to no other.
+reads_through_s3() {
+  local get=(rclone cat --retries 1 --low-level-retries 1 --s3-provider Other --s3-endpoint http://127.0.0.1:8080 :s3:imagenet/labels.csv)
+  "${get[@]}" --s3-access-key-id ACCESS_KEY --s3-secret-access-key SECRET_KEY | grep -qx 1000 &&
+    ! "${get[@]}" --s3-access-key-id ACCESS_KEY --s3-secret-access-key other
+}
+
 create_dataset() {
   local image
   mkdir -p "$1" && seq 1000 >"$1/labels.csv" || return

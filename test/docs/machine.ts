@@ -28,6 +28,7 @@ export class Machine {
         HOME: home,
         REPO,
         MINIO: process.env.MINIO,
+        RCLONE: process.env.RCLONE,
         AWS_EC2_METADATA_DISABLED: "true",
       },
     });

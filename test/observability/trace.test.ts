@@ -24,7 +24,7 @@ test("a mount logs each call, and a node and its chunk servers each request, wit
   expect(calls.find(({ op }) => op === "rmdir")).toMatchObject({ result: "ENOTEMPTY", ...timed });
   const writes = calls.filter(({ op }) => op === "write");
   expect(writes.reduce((sum, { bytes }) => sum + bytes, 0)).toBe(9 << 20);
-  await until(() => linesOf(node.log(), "request").some(({ op, server }) => op === "chunkPut" && server !== undefined));
+  await until(() => linesOf(node.log(), "request").some(({ op, chunkServer }) => op === "chunkPut" && chunkServer !== undefined));
   const commit = linesOf(node.log(), "request").find(({ op, inos }) => op === "commit" && inos.includes(writes[0].ino));
   expect(commit).toMatchObject({ ns: "default", result: "ok", ...timed });
 });

@@ -71,3 +71,12 @@ test("docs/reference/COMMANDS.md lists every option, its variable and its defaul
     expect(row?.replaceAll("`", "")).toContain(`default: ${fallback}`);
   }
 });
+
+test.each([
+  ["relatime", "relatime"],
+  ["noatime,strictatime", "strictatime"],
+  ["relatime,noatime", null],
+  ["defaults,atime", null],
+])("of the words %s, the mount warns of %p", (words, ignoredAtime) => {
+  expect(parseMountWords([words])).toMatchObject({ ignoredAtime });
+});
