@@ -182,7 +182,9 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Select old files": "create_dataset /nvme/old && touch -d '1 year ago' /nvme/old/* && kiseki sync /nvme/old kiseki://default/old",
     },
     commands: {
-      "-delete": { check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -ctime +30 | grep -q labels` },
+      "-delete": {
+        check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -ctime +30 | grep -q labels`,
+      },
     },
   },
   "docs/operate/RECOVERY.md": {

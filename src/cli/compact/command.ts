@@ -7,7 +7,7 @@ export function registerCompact(program: Command): void {
   const command = program
     .command("compact")
     .description(
-      "Free the overwritten bytes of files, and put scattered bytes in order. A directory stands for all files below it. Content and times do not change, and the files can be in use.",
+      "Free the overwritten bytes of files. Scattered bytes are also put in file order. A directory stands for all files below it. Content and times do not change, and the files can be in use.",
     )
     .argument("<path...>", "a path in a mount, or kiseki://NAMESPACE/PATH")
     .option("--json", "print one JSON object per path")

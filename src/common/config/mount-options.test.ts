@@ -18,6 +18,7 @@ test("the generic options of mount(8) and fstab are accepted", () => {
     given: [{ name: "ro", text: "false", source: "-o rw" }],
     kernelFlags: ["suid", "dev"],
     remount: null,
+    ignoredAtime: "relatime",
   });
   expect(parseMountWords(["nodev,nosuid,noexec,noatime"]).kernelFlags.toSorted()).toEqual(["noatime", "nodev", "noexec", "nosuid"]);
 });
