@@ -60,7 +60,7 @@ const python = (script: string, ...args: string[]): Promise<string> => runLong("
 
 async function createProjects(node: TestNode, count: number): Promise<void> {
   const file = await node.credentials("t");
-  const { kek } = await readCredentialsFile(file);
+  const { kek } = await readCredentialsFile(file, async () => "");
   await forEachConcurrently(Array(count).keys(), 4, async (i) => {
     const client = await connect(node.addr, identityIn(file));
     await createNamespace(client, kek, `p${i}`, { root: { uid: 0, gid: 0, mode: 0o755 } });

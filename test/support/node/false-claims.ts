@@ -217,8 +217,8 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       const [readable, secret] = [stored[0], stored[2 * NAMESPACES.indexOf("secret")]] as [Chunk, Chunk];
       for (const path of paths) {
         const sink = new Kept(BODY_BYTES);
-        expect(await outcomeOf(path.get(secret.id, 0, sink, TIMEOUT_MS))).toBe("not_found");
-        expect(await path.get(readable.id, 0, sink, TIMEOUT_MS)).toBe(BODY_BYTES);
+        expect(await outcomeOf(path.get(secret.id, 0, sink, TIMEOUT_MS, false))).toBe("not_found");
+        expect(await path.get(readable.id, 0, sink, TIMEOUT_MS, false)).toBe(BODY_BYTES);
         expect(Buffer.compare(sink.bytes, readable.body)).toBe(0);
       }
     });

@@ -37,7 +37,7 @@ async function upload(mode: WaitMode, outageMs: number): Promise<[string, number
   };
   const standing = { isRevoked: false, wait: waitOf(mode), watch, revoke: () => {} };
   const transfer = guardedTransfer(standing, { put: (...args) => attempt(args[3]), get: (...args) => attempt(args[3]) });
-  const outcome = await transfer.put([], 0).then(
+  const outcome = await transfer.put([], 0, { namespace: "default", epoch: 1 }).then(
     () => "ok",
     ({ kind }) => kind,
   );

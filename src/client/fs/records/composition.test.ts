@@ -5,7 +5,8 @@ import { chunkSource, decodeRegion, encodeRegion, inlineBytes, type StoredMap, t
 import { ExtentMap } from "./extent-map.ts";
 import { RecordFormatError } from "./inode-record.ts";
 
-const CHUNKS = [1, 2, 3].map((n) => chunkSource({ id: new Uint8Array(32).fill(n), epoch: n, bytes: 5_000 }));
+const NAMESPACE = "default";
+const CHUNKS = [1, 2, 3].map((n) => chunkSource({ id: new Uint8Array(32).fill(n), epoch: n, bytes: 5_000, namespace: NAMESPACE }));
 
 interface Piece {
   start: number;
@@ -46,7 +47,7 @@ test("a region record maps every byte the same after encoding and decoding", () 
     fc.property(fc.array(piece, { maxLength: 30 }), (pieces) => {
       const map = build(pieces);
       const { plaintext, chunks } = encodeRegion(map, 2 ** 40 + 1);
-      const { map: back, generation } = decodeRegion(plaintext);
+      const { map: back, generation } = decodeRegion(plaintext, NAMESPACE);
       expect(generation).toBe(2 ** 40 + 1);
       expect(describe(back)).toEqual(describe(map));
       expect(inlineBytes(back)).toBe(inlineBytes(map));
@@ -64,7 +65,7 @@ test("a truncated or altered record is refused or describes extents inside its r
       changed[at % changed.length] = value;
       for (const bytes of [changed, plaintext.subarray(0, cut % plaintext.length)]) {
         try {
-          for (const { end, source, offset, start } of decodeRegion(bytes).map.extents) {
+          for (const { end, source, offset, start } of decodeRegion(bytes, NAMESPACE).map.extents) {
             expect(end).toBeLessThanOrEqual(REGION_BYTES);
             if (source.kind === "chunk") expect(offset + end - start).toBeLessThanOrEqual(source.ref.bytes);
           }
@@ -82,6 +83,7 @@ test("patches apply to a region in order, and the last one sets the generation",
     fc.property(fc.array(piece), fc.array(fc.array(inline, { maxLength: 3 })), (base, patches) => {
       const { map, generation } = decodeRegion(
         Buffer.concat([base, ...patches].map((pieces, i) => encodeRegion(build(pieces), i).plaintext)),
+        NAMESPACE,
       );
       expect(generation).toBe(patches.length);
       expect(describe(map)).toEqual(describe(build([...base, ...patches.flat()])));

@@ -60,6 +60,7 @@ test("while the node refuses batches, every waiter gets the error, and everythin
       },
       forget: () => {},
     },
+    { rebase: () => expect.unreachable("a full node is no conflict"), rebased: () => {} },
   );
   behind.granted([DIRECTORY], [DIRECTORY], behind.now);
   expect(behind.accept(making(2))).toMatchObject({ ok: true });

@@ -27,7 +27,7 @@ async function receipted(...responses: (boolean | Error)[]) {
       return response;
     },
   };
-  const buffer = new WriteBuffer(new BlockFetcher(arena, transfer as ContentTransfer, { caches: false }));
+  const buffer = new WriteBuffer(new BlockFetcher(arena, transfer as ContentTransfer, { caches: false }), async () => true);
   const segment = new Segment(arena, "default");
   segment.addCells(await arena.take(1));
   buffer.dirtyCells++;

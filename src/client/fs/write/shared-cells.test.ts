@@ -14,7 +14,7 @@ function setUp() {
     sent.push(Buffer.concat(cells.map((cell) => arena.bytes(cell))).subarray(0, bytes));
     return { ref: { id: new Uint8Array(32), epoch: 1, bytes }, receipt: null };
   };
-  const buffer = new WriteBuffer(new BlockFetcher(arena, { upload } as never, { caches: false }));
+  const buffer = new WriteBuffer(new BlockFetcher(arena, { upload } as never, { caches: false }), async () => true);
   const write = (content: FileContent, offset: number, data: Uint8Array): void => {
     const cells = arena.tryTake(3) as number[];
     content.write(offset, data, cells, arena);
