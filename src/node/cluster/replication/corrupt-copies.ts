@@ -1,10 +1,11 @@
 /**
  * Tracks which nodes' copies of a namespace are corrupt, in corrupt/<node>/<tenant>/<namespace>. Any node or `serve --verify` puts such a
- * key, and only the named node removes it. A corrupt copy follows the log as far as it can, because it may be the best that is left. But it serves no
- * snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica (fitness.ts).
+ * key, and only the named node removes it. A corrupt copy follows the log as far as it can, because it may be the best that is left. But it
+ * serves no snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica
+ * (fitness.ts).
  *
- * A corrupt owner hands its tenant over at once, and repeats a failed handover once a minute. A replica with a corrupt copy becomes the owner only if no intact one does
- * within 5 s. Copies are not merged.
+ * A corrupt owner hands its tenant over at once, and repeats a failed handover once a minute. A replica with a corrupt copy becomes the
+ * owner only if no intact one does within 5 s. Copies are not merged.
  */
 import type { Findings } from "#node/health/findings.ts";
 import type { Change, KeyEvent } from "../etcd/messages.ts";
