@@ -21,6 +21,7 @@ import { CACHE_ENCRYPTION } from "./tables/cache-encryption.ts";
 import { IDLE } from "./tables/idle.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
 import { KEPT_POOLS, KEPT_START } from "./tables/kept-pools.ts";
+import { LATENCY } from "./tables/latency.ts";
 import { MODELS } from "./tables/models.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
 import { PARALLEL } from "./tables/parallel.ts";
@@ -31,7 +32,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** The tables of docs/reference/BENCHMARKS.md, which a run without words measures. */
-const PUBLISHED = [TRAINING, KEPT_POOLS, KEPT_START, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
+const PUBLISHED = [TRAINING, KEPT_POOLS, KEPT_START, MODELS, CACHE_ENCRYPTION, WORKLOADS, LATENCY, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/internals/COSTS.md, from which docs/reference/SCALING.md calculates. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {

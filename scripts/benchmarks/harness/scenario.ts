@@ -124,6 +124,14 @@ export function wholeTurns(rounds: number, turn: (contender: Contender) => Promi
   return { rounds, round: (round) => round.inTurn(turn) };
 }
 
+/** `count` mounts of the same files, of which `first` is one. */
+export async function clientsOf(first: Filesystem, count: number): Promise<Filesystem[]> {
+  if (first.another === undefined) throw new Error(`${first.path}: this filesystem has only one client`);
+  const mounts = [first];
+  while (mounts.length < count) mounts.push(await first.another());
+  return mounts;
+}
+
 export function rowsOf(unit: string, ...names: string[]): Row[] {
   return names.map((name) => ({ name, unit }));
 }

@@ -1,15 +1,17 @@
 /** kiseki with a single node, mounted in the background as users do. */
 import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { requireAddress } from "#common/protocol/address.ts";
 import { until } from "#test/support/deadline.ts";
 import { freePort } from "#test/support/free-port.ts";
 import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
 import { DelayRelay } from "#test/support/node/delay-relay.ts";
-import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { AS_USER, STEP_TIMEOUT_MS, shell, USER_ID } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, memoryDirectory, startDaemon } from "./daemon.ts";
 import { kisekiJobs } from "./kiseki-jobs.ts";
+import { startS3 } from "./s3.ts";
+import { behindSlowLink } from "./slow-link.ts";
 
 const SNAPSHOT = "bench";
 /** About the time to the first byte of a cloud's object store. */
@@ -27,6 +29,8 @@ interface Setup {
   /** Whether its jobs have cache_shared. */
   readonly keepsPools?: boolean;
   readonly hasRelay?: boolean;
+  /** Whether the mounts reach the node over the link of slow-link.ts. */
+  readonly hasSlowLink?: boolean;
   /** Whether a node on S3 has a chunk cache. Without one, every read goes to the store. */
   readonly hasChunkCache?: boolean;
 }
@@ -37,6 +41,8 @@ interface Connection {
   readonly credentials: string;
   /** The tenant's own file, which a snapshot needs. */
   readonly tenantCredentials: string;
+  /** The words that run a command in the clients' network. */
+  readonly inNetwork: readonly string[];
 }
 
 async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
@@ -61,7 +67,9 @@ async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
     for (const name of ["listen", "chunk-cache"]) rmSync(join(data, name), { recursive: true, force: true });
     node = await serve(addr);
   };
-  const filesystem = await mountKiseki(binary, { addr: relay?.addr ?? addr, credentials, tenantCredentials }, setup, restartCold);
+  const inNetwork = setup.hasSlowLink === true ? await behindSlowLink([requireAddress(addr).port]) : [];
+  const connection = { addr: relay?.addr ?? addr, credentials, tenantCredentials, inNetwork };
+  const filesystem = await mountKiseki(binary, connection, setup, restartCold);
   return relay === null ? filesystem : { ...filesystem, relay };
 }
 
@@ -78,7 +86,8 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
   const path = join(home, "mnt");
   const forNode = [`KISEKI_DATA_ADDR=${connection.addr}`, `KISEKI_CREDENTIALS=${connection.credentials}`];
   let command = [binary];
-  const kiseki = (...words: string[]): Promise<string> => runOk("env", [...forNode, ...command, ...words], { timeoutMs: STEP_TIMEOUT_MS });
+  const kiseki = (...words: string[]): Promise<string> =>
+    runOk("env", [...forNode, ...connection.inNetwork, ...command, ...words], { timeoutMs: STEP_TIMEOUT_MS });
   mkdirSync(path);
 
   let cacheDir = "";
@@ -125,10 +134,10 @@ export function kisekiSubject(name: string, setup: Setup = {}): Subject {
 /** The node keeps its chunks in an S3 server, behind a proxy that delays each request. */
 export function kisekiOnS3(name: string, delayMs: number, setup: Setup = {}): Subject {
   const start = async (binary: string): Promise<Filesystem> => {
-    const s3 = await TestS3.start();
-    s3.meter.delayMs = delayMs;
+    const { s3, caFile } = await startS3(delayMs);
     const serve = [...s3.args("bench"), ...(setup.hasChunkCache === true ? [] : ["--chunk-cache-max", "0"])];
-    return { ...(await startKiseki(binary, { ...setup, serve, env: s3.environment })), store: s3.meter };
+    const env = { ...s3.environment, NODE_EXTRA_CA_CERTS: caFile };
+    return { ...(await startKiseki(binary, { ...setup, serve, env })), store: s3.meter };
   };
   return { name, isKiseki: true, start };
 }

@@ -7,6 +7,7 @@ import { TestCeph } from "#test/support/stores/ceph.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, startDaemon } from "./daemon.ts";
+import { behindSlowLink } from "./slow-link.ts";
 
 /** Where Debian's libfuse3-dev has libfuse's examples. */
 const PASSTHROUGH_SOURCE = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c";
@@ -69,11 +70,27 @@ export const GOCRYPTFS = fuseSubject("gocryptfs", async (backing) => {
   return ["gocryptfs", "-fg", "-kernel_cache", ...password, backing];
 });
 
-/** One monitor, metadata server and OSD without replication, like kiseki's single node. Connections are encrypted, like kiseki's. */
-export const CEPH_FUSE = fuseSubject("ceph-fuse", async () => {
+/** One monitor, metadata server and OSD without replication, like kiseki's single node. Connections are encrypted, like kiseki's. Returns the path of ceph.conf. */
+async function startCephFs(): Promise<string> {
   const { CEPH_CONF: conf } = (await TestCeph.start(["mon", "osd", "mds"])).settings;
   const quiet = `[global]\n${CEPH_SUBSYSTEMS.map((name) => `debug_${name} = 0/0\n`).join("")}`;
   await runOk("ceph", ["-c", conf, "config", "assimilate-conf", "-i", "-"], { stdin: quiet });
-  // By default a directory's size is that of its tree. Ceph updates it late, and tar fails if it changes during a run.
-  return ["ceph-fuse", "-f", "-c", conf, "--client_dirsize_rbytes=false"];
+  return conf;
+}
+
+/** By default a directory's size is that of its tree. Ceph updates it late, and tar fails if it changes during a run. */
+const cephFuse = (conf: string): string[] => ["ceph-fuse", "-f", "-c", conf, "--client_dirsize_rbytes=false"];
+
+/** The ports in the maps from which a client learns its servers. */
+async function cephPorts(conf: string): Promise<number[]> {
+  const maps = await Promise.all(["mon", "osd", "fs"].map((map) => runOk("ceph", ["-c", conf, map, "dump"])));
+  return [...new Set([...maps.join().matchAll(/v[12]:127\.0\.0\.1:(\d+)/g)].map(([, port]) => Number(port)))];
+}
+
+export const CEPH_FUSE = fuseSubject("ceph-fuse", async () => cephFuse(await startCephFs()));
+
+/** Only the clients are behind the link. The servers reach each other directly. */
+export const DISTANT_CEPH_FUSE = fuseSubject("ceph-fuse", async () => {
+  const conf = await startCephFs();
+  return [...(await behindSlowLink(await cephPorts(conf))), ...cephFuse(conf)];
 });

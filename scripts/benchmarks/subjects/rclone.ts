@@ -1,10 +1,10 @@
 /** `rclone mount` of a bucket. No setting is best for all jobs, so each kind of access has its own. */
 import { rmSync } from "node:fs";
-import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Access, Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { currentRclone } from "../harness/tools.ts";
 import { memoryDirectory } from "./daemon.ts";
 import { mountPeer } from "./peers.ts";
+import { startS3 } from "./s3.ts";
 
 /** No request or checksum that the jobs can do without, and as many bytes of an upload in flight as kiseki has. */
 const ALWAYS = `--config /dev/null --s3-provider Minio --s3-no-check-bucket --s3-disable-checksum --no-checksum --ignore-checksum
@@ -20,9 +20,9 @@ const FLAGS: Readonly<Record<Access, string>> = {
 
 export function rcloneOnS3(delayMs: number): Subject {
   const start = async (): Promise<Filesystem> => {
-    const [rclone, s3, cache] = [await currentRclone(), await TestS3.start(), memoryDirectory()];
-    s3.meter.delayMs = delayMs;
+    const [rclone, { s3, caFile }, cache] = [await currentRclone(), await startS3(delayMs), memoryDirectory()];
     const env = {
+      RCLONE_CA_CERT: caFile,
       RCLONE_S3_ENDPOINT: s3.endpoint,
       RCLONE_S3_ACCESS_KEY_ID: s3.environment.AWS_ACCESS_KEY_ID,
       RCLONE_S3_SECRET_ACCESS_KEY: s3.environment.AWS_SECRET_ACCESS_KEY,

@@ -1,4 +1,4 @@
-/** The steps of a data loader, which the tables of training jobs and of cache encryption share. */
+/** The steps of a data loader, which several tables share. */
 import { join } from "node:path";
 import { emptyPageCache } from "../harness/machine.ts";
 import type { Contender, Round } from "../harness/scenario.ts";
@@ -17,6 +17,8 @@ export interface Sample {
 
 /** Text samples. */
 export const TEXTS: Sample = { name: "4k", files: 20_000, fileBytes: 4_096 };
+/** A mount prefetches small files, and would do so between two turns. So a turn is a whole epoch of this smaller dataset. */
+export const FEW_TEXTS: Sample = { ...TEXTS, files: 1_500 };
 /** Pictures of ImageNet's mean size. Together they exceed L1. */
 export const PICTURES: Sample = { name: "110k", files: 3_000, fileBytes: 110_000 };
 /** The number of turns into which a long epoch is divided. */
@@ -28,6 +30,13 @@ export function datasetOf({ filesystem, scaled }: Contender, { name, files, file
 
 export function createSample(round: Round, sample: Sample): Promise<void> {
   return round.together((contender) => onDataset("create", datasetOf(contender, sample), READERS));
+}
+
+export function wholeEpoch(round: Round, sample: Sample, row: string): Promise<void> {
+  return round.inTurn(async (contender) => {
+    const dataset = datasetOf(contender, sample);
+    contender.record(row, dataset.files / (await onDataset("epoch", dataset, READERS)));
+  });
 }
 
 /** Reads one epoch with an empty page cache, a part in each turn. `measure` calls `read`, which returns that part's files and seconds. */

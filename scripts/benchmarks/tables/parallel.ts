@@ -1,7 +1,7 @@
 /** The access patterns of IO500's ior-hard and mdtest-hard, with four ranks on one mount and on four. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
-import { type Contender, type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Contender, clientsOf, type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onShared, type SharedOperation, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
 import { CEPH_FUSE } from "../subjects/peers.ts";
@@ -51,10 +51,7 @@ function onMounts(count: number): Scenario {
     rounds: 7,
     prepare: (round) =>
       round.together(async ({ filesystem }) => {
-        if (filesystem.another === undefined) throw new Error(`${filesystem.path}: this filesystem has only one client`);
-        const mounts = [filesystem];
-        while (mounts.length < count) mounts.push(await filesystem.another());
-        clients.set(filesystem, mounts);
+        clients.set(filesystem, await clientsOf(filesystem, count));
       }),
     async round(round) {
       await round.together(({ filesystem, number }) => shell('mkdir -p "$1"', join(filesystem.path, `round${number}`, DIRECTORY.target)));

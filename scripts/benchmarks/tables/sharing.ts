@@ -1,7 +1,7 @@
 /** The cost of POSIX order for one file with many writers behind a slow network, compared with close-to-open consistency. */
 import { join } from "node:path";
 import { Dialog } from "#test/support/harness.ts";
-import { type Filesystem, rowsOf, type Scenario, type Table, wholeTurns } from "../harness/scenario.ts";
+import { clientsOf, type Filesystem, rowsOf, type Scenario, type Table, wholeTurns } from "../harness/scenario.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 
 /** So long that round trips decide the time, although all mounts share this machine's CPUs. */
@@ -29,10 +29,7 @@ function scenarioOf({ pattern, mounts, ranksPerMount, writesPerRank, writeBytes 
     rows: [...rowsOf("ms", time), ...rowsOf("bytes/write", traffic)],
     prepare: (round) =>
       round.together(async ({ filesystem, scaled }) => {
-        if (filesystem.another === undefined) throw new Error(`${filesystem.path}: this filesystem has only one client`);
-        const all = [filesystem];
-        while (all.length < Math.max(2, scaled(mounts))) all.push(await filesystem.another());
-        clients.set(filesystem, all);
+        clients.set(filesystem, await clientsOf(filesystem, Math.max(2, scaled(mounts))));
       }),
     ...wholeTurns(ROUNDS, async ({ filesystem, number, record }) => {
       const { relay } = filesystem;

@@ -5,22 +5,36 @@ import { coldMounts } from "../harness/machine.ts";
 import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile, shell } from "../harness/workload.ts";
 import { kisekiOnS3, kisekiSubject, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
+import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
-const STREAM_MIB = 128;
-const OPERATIONS = { "stream-write": "write", "stream-read-cold": "stream", "stream-read-direct": "direct" } as const;
+const WRITE_MIB = 128;
+const ROUNDS = 5;
+const READS = { "stream-read-cold": "stream", "stream-read-direct": "direct" } as const;
 
-const stream: Scenario = {
-  rows: rowsOf("MiB/s", ...Object.keys(OPERATIONS)),
-  rounds: 6,
+const writes: Scenario = {
+  rows: rowsOf("MiB/s", "stream-write"),
+  rounds: ROUNDS,
   async round(round) {
-    for (const [row, operation] of Object.entries(OPERATIONS)) {
-      if (operation !== "write") await coldMounts(round);
-      await round.inTurn(async ({ filesystem, number, scaled, record }) => {
-        const mib = scaled(STREAM_MIB);
-        record(row, mib / (await onFile(operation, { path: join(filesystem.path, "stream"), seed: number, bytes: mib * MIB })));
-      }, STREAM_MIB * MIB);
+    await round.inTurn(async ({ filesystem, number, scaled, record }) => {
+      const mib = scaled(WRITE_MIB);
+      record("stream-write", mib / (await onFile("write", { path: join(filesystem.path, "stream"), seed: number, bytes: mib * MIB })));
+    }, WRITE_MIB * MIB);
+    await round.together(async ({ filesystem }) => {
+      await shell('rm "$1"/stream', filesystem.path);
+      await filesystem.remount();
+    });
+  },
+};
+
+const reads: Scenario = {
+  rows: rowsOf("MiB/s", ...Object.keys(READS)),
+  rounds: ROUNDS,
+  prepare: createLargeFile,
+  async round(round) {
+    for (const [row, operation] of Object.entries(READS)) {
+      await coldMounts(round);
+      await round.inTurn((contender) => readLargeFile(contender, row, operation), LARGE_BYTES);
     }
-    await round.together(({ filesystem }) => shell('rm "$1"/stream', filesystem.path));
   },
 };
 
@@ -33,5 +47,5 @@ export const STREAMS: Table = {
     kisekiOnS3("distant S3", STORE_LATENCY_MS),
   ],
   hasOnlyRatios: true,
-  scenarios: [stream],
+  scenarios: [writes, reads],
 };

@@ -1,28 +1,17 @@
 /** What a training job meets: epochs, its imports, and a model's weights. */
 import { existsSync } from "node:fs";
-import { join } from "node:path";
-import { MIB } from "#common/protocol/limits.ts";
 import { runOk } from "#test/support/harness.ts";
 import { coldMounts, peakMemoryMib } from "../harness/machine.ts";
-import { type Contender, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
-import { type LargeFile, onDataset, onFile, secondsOf, shell } from "../harness/workload.ts";
+import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { secondsOf, shell } from "../harness/workload.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 import { CEPH_FUSE, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
-import { createSample, datasetOf, inParts, PICTURES, READERS, type Sample, TEXTS } from "./epochs.ts";
+import { createSample, datasetOf, FEW_TEXTS, inParts, PICTURES, type Sample, TEXTS, wholeEpoch } from "./epochs.ts";
+import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
 const KISEKI_JOB = kisekiSubject("kiseki", { hasGrant: true });
-/** A mount prefetches small files, and would do so between two turns. So a turn is a whole epoch of this smaller dataset. */
-const FEW_TEXTS: Sample = { ...TEXTS, files: 1_500 };
 /** A warm epoch is short, so it can repeat in each round. */
 const WARM_EPOCHS = 2;
-const MODEL_MIB = 128;
-
-function wholeEpoch(round: Round, sample: Sample, row: string): Promise<void> {
-  return round.inTurn(async (contender) => {
-    const dataset = datasetOf(contender, sample);
-    contender.record(row, dataset.files / (await onDataset("epoch", dataset, READERS)));
-  });
-}
 
 function dividedEpoch(round: Round, sample: Sample, row: string): Promise<void> {
   return inParts(round, sample, async ({ record }, read) => {
@@ -95,20 +84,13 @@ const imports: Scenario = {
   },
 };
 
-function modelOf({ filesystem, scaled }: Contender): LargeFile {
-  return { path: join(filesystem.path, "model"), seed: 0, bytes: scaled(MODEL_MIB) * MIB };
-}
-
 const model: Scenario = {
   rows: rowsOf("MiB/s", "weights-mmap-cold"),
   rounds: 8,
-  prepare: (round) => round.together((contender) => onFile("write", modelOf(contender))),
+  prepare: createLargeFile,
   async round(round) {
     await coldMounts(round);
-    await round.inTurn(async (contender) => {
-      const file = modelOf(contender);
-      contender.record("weights-mmap-cold", file.bytes / MIB / (await onFile("mmap", file)));
-    }, MODEL_MIB * MIB);
+    await round.inTurn((contender) => readLargeFile(contender, "weights-mmap-cold", "mmap"), LARGE_BYTES);
   },
 };
 

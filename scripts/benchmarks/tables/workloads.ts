@@ -1,14 +1,14 @@
 /** 24 general workloads: a large file, small files, a source tree, and appends. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
-import { runOk, tempDirectory } from "#test/support/harness.ts";
 import { coldMounts, emptyPageCache } from "../harness/machine.ts";
 import { type Contender, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { archiveOf } from "../harness/source-tree.ts";
 import { type Dataset, type LargeFile, onDataset, onFile, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
 import { CEPH_FUSE, GOCRYPTFS, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
-const REPO = join(import.meta.dir, "../../..");
 const PAGE_BYTES = 4_096;
 const STREAM_MIB = 128;
 /** A file of the size of L1, so that most reads of it come from L2. */
@@ -22,7 +22,7 @@ const SMALL = { files: 1_000, fileBytes: 4_096, filesPerDirectory: 100 };
 const CREATE_ROUNDS_PER_MOUNT = 4;
 const PARALLEL_PROCESSES = 4;
 /** A directory of this repository with about 300 files. */
-const SOURCE_TREE = "HEAD:src/cli";
+const SOURCE_TREE = "src/cli";
 const APPEND_BYTES = 512;
 const APPENDS = { "fsync-append": 100, "append-nosync": 3_000 };
 
@@ -39,8 +39,8 @@ const streamOf = (contender: Contender): LargeFile => fileOf(contender, "stream"
 const rewrittenOf = (contender: Contender, version: number): LargeFile =>
   fileOf(contender, "rewritten", RANDOM_WRITE_MIB, 3 * contender.number + version);
 
-const largeFile: Scenario = {
-  rows: [...rowsOf("MiB/s", "seq-write", "seq-read-cold", "seq-read-warm"), ...rowsOf("ops/s", "rand-write-4k")],
+const writes: Scenario = {
+  rows: [...rowsOf("MiB/s", "seq-write"), ...rowsOf("ops/s", "rand-write-4k")],
   rounds: 10,
   async round(round) {
     await round.together((contender) => onFile("write", rewrittenOf(contender, 1)));
@@ -52,14 +52,22 @@ const largeFile: Scenario = {
       contender.record("rand-write-4k", pages / (await onFile("random-write", file, pages)));
     }, RANDOM_WRITE_MIB * MIB);
     await coldMounts(round);
-    await round.inTurn(async (contender) => {
-      await timeFile(contender, "seq-read-cold", "stream", streamOf(contender));
-      await timeFile(contender, "seq-read-warm", "stream", streamOf(contender));
-    }, STREAM_MIB * MIB);
     await round.together(async (contender) => {
-      await onFile("stream", rewrittenOf(contender, 2));
+      for (const file of [streamOf(contender), rewrittenOf(contender, 2)]) await onFile("stream", file);
       await shell('rm "$@"', streamOf(contender).path, rewrittenOf(contender, 2).path);
     });
+  },
+};
+
+const coldFile: Scenario = {
+  rows: rowsOf("MiB/s", "seq-read-cold", "seq-read-warm"),
+  rounds: 8,
+  prepare: createLargeFile,
+  async round(round) {
+    await coldMounts(round);
+    await round.inTurn(async (contender) => {
+      for (const row of ["seq-read-cold", "seq-read-warm"]) await readLargeFile(contender, row, "stream");
+    }, LARGE_BYTES);
   },
 };
 
@@ -159,9 +167,7 @@ const sourceTree: Scenario = {
   rows: rowsOf("files/s", "untar", "tar-back-cold", "git", "git-status-cold"),
   rounds: 8,
   async round(round) {
-    const archive = join(tempDirectory("archive-"), "tree.tar");
-    await runOk("git", ["-C", REPO, "archive", "--output", archive, SOURCE_TREE]);
-    const files = (await runOk("tar", ["-tf", archive])).split("\n").filter((name) => /[^/]$/.test(name)).length;
+    const { archive, files } = await archiveOf(SOURCE_TREE);
     const onTree = ({ filesystem }: Contender, script: string): Promise<number> =>
       shell(script, join(filesystem.path, String(round.number)), archive);
     const time = async (row: string, script: string): Promise<void> => {
@@ -196,5 +202,5 @@ const appends: Scenario = {
 export const WORKLOADS: Table = {
   name: "workloads",
   subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, GOCRYPTFS, PASSTHROUGH],
-  scenarios: [largeFile, cachedFile, smallCreates, smallChanges, smallReads, sourceTree, appends],
+  scenarios: [writes, coldFile, cachedFile, smallCreates, smallChanges, smallReads, sourceTree, appends],
 };

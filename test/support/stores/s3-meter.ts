@@ -2,7 +2,8 @@
  * A proxy in front of an S3 server that counts requests, and can delay or hold them. It runs on the test's thread, so a test must not
  * use a mount with synchronous calls meanwhile.
  */
-import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
+import { type AddressInfo, createConnection, createServer, type Server, type Socket } from "node:net";
+import { createServer as createTlsServer, type TlsOptions } from "node:tls";
 import { onCleanUp } from "../resources.ts";
 
 /**
@@ -43,20 +44,24 @@ export class S3Meter {
   requests: SeenRequest[] = [];
   /** Each request waits this long before it is passed on. */
   delayMs = 0;
-  readonly #server = createServer((client) => this.#serve(client));
+  readonly #server: Server;
+  readonly #scheme: string;
   readonly #upstream: URL;
   readonly #sockets = new Set<Socket>();
   readonly #inFlight = new Map<S3RequestKind, number>();
   #mostInFlight = new Map<S3RequestKind, number>();
   #hold: Hold | null = null;
 
-  private constructor(upstream: string) {
+  private constructor(upstream: string, tls?: TlsOptions) {
+    const serve = (client: Socket): void => this.#serve(client);
+    this.#server = tls === undefined ? createServer(serve) : createTlsServer(tls, serve);
+    this.#scheme = tls === undefined ? "http" : "https";
     this.#upstream = new URL(upstream);
   }
 
-  /** cleanUp() closes it. */
-  static async open(upstream: string): Promise<S3Meter> {
-    const meter = new S3Meter(upstream);
+  /** cleanUp() closes it. With `tls`, its clients use HTTPS. */
+  static async open(upstream: string, tls?: TlsOptions): Promise<S3Meter> {
+    const meter = new S3Meter(upstream, tls);
     await new Promise<void>((resolve) => meter.#server.listen(0, "127.0.0.1", resolve));
     const end = (): void => {
       meter.release();
@@ -68,7 +73,7 @@ export class S3Meter {
   }
 
   get url(): string {
-    return `http://127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
+    return `${this.#scheme}://127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
   }
 
   reset(): void {

@@ -1,4 +1,5 @@
 /** A real S3 server behind a meter. It is MinIO, which starts in a second; on a machine without micromamba it is Ceph's radosgw. */
+import type { TlsOptions } from "node:tls";
 import { TestCeph } from "./ceph.ts";
 import { BUCKET, startMinio } from "./conda-s3.ts";
 import type { S3Server } from "./s3-buckets.ts";
@@ -22,14 +23,14 @@ export class TestS3 implements S3Server {
     this.environment = direct.environment;
   }
 
-  /** cleanUp() ends it. `ceph`: one that the test file runs anyway. */
-  static async start(ceph?: TestCeph): Promise<TestS3> {
+  /** cleanUp() ends it. `ceph`: one that the test file runs anyway. With `tls`, the meter's clients use HTTPS. */
+  static async start(ceph?: TestCeph, tls?: TlsOptions): Promise<TestS3> {
     if (ceph === undefined && Bun.which("micromamba") !== null) {
       const minio = await startMinio();
-      return new TestS3(minio, BUCKET, await S3Meter.open(minio.endpoint));
+      return new TestS3(minio, BUCKET, await S3Meter.open(minio.endpoint, tls));
     }
     const { settings, s3Environment: environment } = ceph ?? (await TestCeph.start());
-    return new TestS3({ endpoint: settings.S3_ENDPOINT, environment }, settings.S3_BUCKET, await S3Meter.open(settings.S3_ENDPOINT));
+    return new TestS3({ endpoint: settings.S3_ENDPOINT, environment }, settings.S3_BUCKET, await S3Meter.open(settings.S3_ENDPOINT, tls));
   }
 
   get endpoint(): string {
