@@ -34,7 +34,7 @@ test("rclone imports a bucket through a mount, skips it the next time, and expor
   };
   const bash = (script: string) => runOk("bash", ["-ec", script], { cwd: directory, env });
   const document = readFileSync(join(import.meta.dir, "../../docs/use/DATASETS.md"), "utf8");
-  const lines = document.match(/^ {4}.* -- rclone .*$/gm) ?? [];
+  const lines = document.match(/^ {4}.* -- rclone (copy|check) .*$/gm) ?? [];
   const [copy = "", check = "", exportSnapshot = ""] = lines.map((line) =>
     line.replaceAll("/mnt/data", point).replaceAll("s3:BUCKET", `s3:${s3.bucket}`),
   );
