@@ -16,6 +16,7 @@ function followedLog() {
     pages: { beforeSize: () => null, invalidating: async () => {} },
     invalidateAttributes: async () => {},
     invalidateRange: async (_, start, end) => kernel.notifications.push(`drop ${start}-${end}`),
+    dropRange: async () => {},
     whileReadWaits: (_ino, _offset, _bytes, waiting) => waiting,
     async raiseSize(_, size) {
       kernel.notifications.push(`raise ${size}`);
@@ -34,7 +35,7 @@ function followedLog() {
     pages: { wasRead: true },
     attributes: { bounds, trackSize: () => bounds },
   };
-  const probe = { isUsable: true, stat, checkMountpoint() {} };
+  const probe = { isUsable: true, stat, lock: async (_, { whileLocked }) => await whileLocked(), checkMountpoint() {} };
   const vfs = { getattr: () => shown };
   const file = new FileSize(view, { vfs, notifier, probe });
   const nothing = () => ({ pieces: [] });
@@ -125,4 +126,26 @@ test.each([
   kernel.size = 200;
   await file.align();
   expect(kernel.size).toBe(0);
+});
+
+test("a lowering does not go above a cut that still waits for a page, whose zeros it would show", async () => {
+  const { file, probe, shown, kernel, readEmpty } = followedLog();
+  const pageUnlocked = Promise.withResolvers();
+  const { stat } = probe;
+  probe.stat = async (ino, replies) => {
+    const [before, found] = [kernel.size, stat(ino, replies)];
+    if (kernel.size < before) await pageUnlocked.promise;
+    return await found;
+  };
+  shown.size = 20;
+  await file.beforeWriteReply(WRITER, 200, 100);
+  await readEmpty();
+  expect(kernel.size).toBe(20);
+  // The writer has got its page, and its next append has landed.
+  [kernel.size, shown.size] = [200, 40];
+  await readEmpty();
+  expect(kernel.size).toBe(20);
+  pageUnlocked.resolve();
+  await file.align();
+  expect(kernel.size).toBe(40);
 });
