@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { ChunkInfo } from "#node/chunks/chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "#node/chunks/listing.ts";
+import { SOLE_OWNER } from "#node/cluster/single-node.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
@@ -68,6 +69,21 @@ test("[BACKUP-7] chunks of deleted files that wait for a session stop no sweep a
   expect(await collectorOf(tenant).checkComplete(tenant, NO_GRACE_MS)).toBeNull();
   expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
   expect(await tenant.find("data")?.shard.chunkCount()).toBe(0);
+});
+
+test.each([
+  ["is handed over", { isLeaving: () => true }],
+  ["has lost its owner's lease", { serves: () => false }],
+])("[BACKUP-7] chunks of deleted files stop no sweep after a collection during which their tenant %s", async (_, change) => {
+  let tenant = await restart();
+  const client = await node.client("acme");
+  await client.call("commit", { ns: "data", delta: makeDelta(1, { deletePrefixes: [inodePrefix(5)] }) });
+  await client.close();
+  const routing = { ...SOLE_OWNER, settled: () => void Object.assign(routing, change) };
+  expect(await new GarbageCollector(new Map([[tenant.name, tenant]]), 0, null, SILENT, routing).collect(NO_GRACE_MS)).toBe(0);
+  tenant = await restart();
+  expect(await collectorOf(tenant).checkComplete(tenant, NO_GRACE_MS)).toBeNull();
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
 });
 
 test("[BACKUP-7] chunks of a deleted namespace that wait for a session stop no later sweep", async () => {
