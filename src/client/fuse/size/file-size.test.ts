@@ -149,3 +149,16 @@ test("a lowering does not go above a cut that still waits for a page, whose zero
   await file.align();
   expect(kernel.size).toBe(40);
 });
+
+test("a lowering asks for the kernel's size again if a write has returned since the probe saw it", async () => {
+  const { file, probe, shown, kernel, readEmpty } = followedLog();
+  shown.size = kernel.size = 20;
+  await file.beforeWriteReply(WRITER, 200, 100);
+  spyOn(probe, "stat").mockImplementationOnce(async () => {
+    kernel.size = 200;
+    file.noteRequestOf(WRITER);
+    return { size: 20 };
+  });
+  await readEmpty();
+  expect(kernel.size).toBe(20);
+});
