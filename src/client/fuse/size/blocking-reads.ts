@@ -3,8 +3,9 @@
  * stable series). So the writer waits for a READ that has locked one of them. After a truncate, that READ waits for a lowering, and the
  * lowering for the writer. resizer.ts breaks this cycle: it lowers the size first, and releases the READ.
  *
- *   a READ of one page   gets its short reply. The writer drops the padded page before it raises the size.
- *   a larger one         fails, because its other pages would stay. It is read-ahead, so the kernel asks again, for one page.
+ *   a READ of several pages   fails, because its other pages would stay. It is read-ahead, so the kernel asks again, for one page.
+ *   one beyond the end        fails too, and its call with EINTR. The reader would use its padded page even after the writer has dropped it.
+ *   one of the last page      gets its short reply, because a mapping would get SIGBUS. The writer drops the page before it raises the size.
  */
 import { addOffset } from "#client/fs/posix/offsets.ts";
 import type { ByteSpan } from "#client/fs/posix/size-bounds.ts";

@@ -113,19 +113,20 @@ test("a READ repeats a lowering that the kernel has ignored", async () => {
 });
 
 test.each([
-  ["one page gets its short reply", 4096, { pieces: [] }],
-  ["several pages fails", 16_384, "EINTR"],
-])("a READ of %s after a lowering, if it blocks a write past the page cache, whose size is lowered again", async (_, size, reply) => {
+  ["the last page gets its short reply", 20, 4096, { pieces: [] }],
+  ["a page beyond the end fails", 0, 4096, "EINTR"],
+  ["several pages fails", 20, 16_384, "EINTR"],
+])("a READ of %s after a lowering, if it blocks a write past the page cache, whose size is lowered again", async (_, end, size, reply) => {
   const { file, shown, kernel } = followedLog();
   const nothing = () => ({ pieces: [] });
-  shown.size = 0;
+  shown.size = end;
   await file.beforeWriteReply(WRITER, 200, 100);
   expect(await file.resultFor(0, size, nothing(), nothing).catch(({ code }) => code)).toEqual(reply);
-  expect(kernel.size).toBe(0);
+  expect(kernel.size).toBe(end);
   // The writer has got its page.
   kernel.size = 200;
   await file.align();
-  expect(kernel.size).toBe(0);
+  expect(kernel.size).toBe(end);
 });
 
 test("a lowering does not go above a cut that still waits for a page, whose zeros it would show", async () => {
