@@ -4,8 +4,8 @@
  * lowering for the writer. resizer.ts breaks this cycle: it lowers the size first, and releases the READ.
  *
  *   a READ of several pages   fails, because its other pages would stay. It is read-ahead, so the kernel asks again, for one page.
- *   one beyond the end        fails too, and its call with EINTR. The reader would use its padded page even after the writer has dropped it.
- *   one of the last page      gets its short reply, because a mapping would get SIGBUS. The writer drops the page before it raises the size.
+ *   one of one page           fails too, perhaps with its call. A reader would use a padded page even after the writer has dropped it.
+ *   that, for an old write    gets its short reply. The writer has probably returned, so the reader could fail again and again.
  */
 import { addOffset } from "#client/fs/posix/offsets.ts";
 import type { ByteSpan } from "#client/fs/posix/size-bounds.ts";
@@ -42,13 +42,18 @@ export class WaitingRead {
 
 export class BlockingReads {
   /** The bytes of the last write, or null if it went through the page cache. */
-  uncachedWrite: ByteSpan | null = null;
+  uncachedWrite: (ByteSpan & { readonly atMs: number }) | null = null;
   readonly #waiting = new Set<WaitingRead>();
   readonly #unseenMs: number;
 
   /** `unseenMs`: the time in which a writer that this process cannot see is expected to return. */
   constructor(unseenMs: number) {
     this.#unseenMs = unseenMs;
+  }
+
+  /** Whether the last write is so recent that of() blames READs only if it sees the writer wait. */
+  get isWriteRecent(): boolean {
+    return this.uncachedWrite !== null && performance.now() < this.uncachedWrite.atMs + this.#unseenMs;
   }
 
   /** Tracks a READ until its reply. */
@@ -62,7 +67,7 @@ export class BlockingReads {
     }
   }
 
-  /** The READs that the last write seems to wait for. A wrong guess costs only a second request, or another wait for the writer. */
+  /** The READs that the last write seems to wait for. A wrong guess costs a repeated read, or another wait for the writer. */
   of({ pid, atMs }: { readonly pid: number; readonly atMs: number }): WaitingRead[] {
     const write = this.uncachedWrite;
     const reads = [...this.#waiting].filter(({ span }) => write !== null && span.start < write.end && write.start < span.end);

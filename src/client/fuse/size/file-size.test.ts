@@ -1,11 +1,13 @@
 /** Orders of the kernel's threads that a real mount meets once in thousands of truncates. test/consistency/size_races.py runs the races. */
-import { expect, spyOn, test } from "bun:test";
+import { expect, jest, spyOn, test } from "bun:test";
 import { SizeBounds } from "#client/fs/posix/size-bounds.ts";
+import * as threads from "#common/process/system/thread-status.ts";
 import { FileSize } from "./file-size.ts";
 
 /** No thread has these numbers. */
 const [WRITER, TRUNCATER] = [2 ** 30, 2 ** 30 + 1];
 const TURN_MS = 10;
+const OUTAGE_MS = 60_000;
 
 /** A followed log of 100 bytes, and a kernel that takes a lookup's size unless an invalidation or `ignored` prevents it. */
 function followedLog() {
@@ -113,20 +115,23 @@ test("a READ repeats a lowering that the kernel has ignored", async () => {
 });
 
 test.each([
-  ["the last page gets its short reply", 20, 4096, { pieces: [] }],
-  ["a page beyond the end fails", 0, 4096, "EINTR"],
-  ["several pages fails", 20, 16_384, "EINTR"],
-])("a READ of %s after a lowering, if it blocks a write past the page cache, whose size is lowered again", async (_, end, size, reply) => {
+  ["one page fails if the writer is seen to wait", "D", 4096, "EINTR"],
+  ["one page gets its short reply if the writer cannot be seen", null, 4096, { pieces: [] }],
+  ["several pages fails", null, 16_384, "EINTR"],
+])("a READ of %s, when it blocks a write past the page cache, whose size is lowered again", async (_, state, size, reply) => {
+  using _status = spyOn(threads, "threadStatus").mockReturnValue(state === null ? null : () => [state]);
+  using clock = spyOn(performance, "now");
+  if (state !== null) clock.mockReturnValue(1);
   const { file, shown, kernel } = followedLog();
   const nothing = () => ({ pieces: [] });
-  shown.size = end;
+  shown.size = 0;
   await file.beforeWriteReply(WRITER, 200, 100);
   expect(await file.resultFor(0, size, nothing(), nothing).catch(({ code }) => code)).toEqual(reply);
-  expect(kernel.size).toBe(end);
+  expect(kernel.size).toBe(0);
   // The writer has got its page.
   kernel.size = 200;
   await file.align();
-  expect(kernel.size).toBe(end);
+  expect(kernel.size).toBe(0);
 });
 
 test("a lowering does not go above a cut that still waits for a page, whose zeros it would show", async () => {
@@ -162,4 +167,28 @@ test("a lowering asks for the kernel's size again if a write has returned since 
   });
   await readEmpty();
   expect(kernel.size).toBe(20);
+});
+
+test("a raise waits for a cut whose page stays locked through an outage", async () => {
+  const { file, probe, shown, kernel, readEmpty } = followedLog();
+  const pageUnlocked = Promise.withResolvers();
+  const { stat } = probe;
+  probe.stat = async (ino, replies) => {
+    const [before, found] = [kernel.size, stat(ino, replies)];
+    if (kernel.size < before) await pageUnlocked.promise;
+    return await found;
+  };
+  const turn = () => new Promise((resolve) => setImmediate(resolve));
+  jest.useFakeTimers();
+  using _timers = { [Symbol.dispose]: () => jest.useRealTimers() };
+  shown.size = 20;
+  await readEmpty();
+  shown.size = 80;
+  const raised = file.align();
+  jest.advanceTimersByTime(OUTAGE_MS);
+  await turn();
+  expect(kernel.size).toBe(20);
+  pageUnlocked.resolve();
+  await raised;
+  expect(kernel.size).toBe(80);
 });
