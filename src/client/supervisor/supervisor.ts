@@ -94,8 +94,11 @@ export class Supervisor {
   #died(): void {
     this.#watching?.stop();
     if (this.#isEnding) return;
-    this.#log.warn({ pid: this.#pid }, "the supervisor of this mount has died: starting a new one");
-    this.#timer = setTimeout(() => this.#start(), RESTART_MS);
+    // The warning waits too, because kiseki umount --force kills the supervisor just before this process.
+    this.#timer = setTimeout(() => {
+      this.#log.warn({ pid: this.#pid }, "the supervisor of this mount has died: starting a new one");
+      this.#start();
+    }, RESTART_MS);
     this.#timer.unref();
   }
 
