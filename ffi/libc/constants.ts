@@ -6,6 +6,7 @@ export const EINTR = 4;
 export const ENXIO = 6;
 export const EAGAIN = 11;
 export const ENODEV = 19;
+export const ECONNABORTED = 103;
 export const ETIMEDOUT = 110;
 export const EINPROGRESS = 115;
 

@@ -4,7 +4,7 @@ import { constants } from "node:os";
 import { touchPages } from "#client/fs/journal/landing.ts";
 import { Errno } from "#client/fs/posix/errno.ts";
 import { type Attr, IMMUTABLE_OPEN, type Name, OpenFlag, type ReadResult } from "#client/fs/posix/vfs.ts";
-import { EAGAIN, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
+import { EAGAIN, ECONNABORTED, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
 import { ExclusiveWait } from "#ffi/libc/epoll.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { asPointer, read, writeFrom } from "#ffi/libc/libc.ts";
@@ -86,7 +86,8 @@ export class ReaderLoop implements Disposable {
       const got = duty === Duty.serving ? read(this.#link.device, address, length) : 0;
       if (got > 0) this.#handle(got);
       this.#slot.state = SlotState.idle;
-      if (duty === Duty.ended || got === -ENODEV) return;
+      // ECONNABORTED means that the unmount came during the read.
+      if (duty === Duty.ended || got === -ENODEV || got === -ECONNABORTED) return;
       if (duty === Duty.parked) Atomics.wait(this.#link.duty, 0, Duty.parked);
       else if (got === -EAGAIN) this.#awaitRequest();
       else if (got > 0) this.#collectGarbage();
