@@ -48,6 +48,20 @@ function followedLog() {
   return { file, view, vfs, probe, shown, kernel, append, readEmpty: () => file.resultFor(0, 4096, nothing(), nothing) };
 }
 
+/** A followed log in which a call that lowers the size blocks until unlockPage(). */
+function logWithLockedPage() {
+  const log = followedLog();
+  const { probe, kernel } = log;
+  const pageUnlocked = Promise.withResolvers();
+  const { stat } = probe;
+  probe.stat = async (ino, replies) => {
+    const [before, found] = [kernel.size, stat(ino, replies)];
+    if (kernel.size < before) await pageUnlocked.promise;
+    return await found;
+  };
+  return { ...log, unlockPage: pageUnlocked.resolve };
+}
+
 test("a truncate's reply waits for a raise that is on its way", async () => {
   const { file, shown, kernel, append } = followedLog();
   await append();
@@ -135,14 +149,7 @@ test.each([
 });
 
 test("a lowering does not go above a cut that still waits for a page, whose zeros it would show", async () => {
-  const { file, probe, shown, kernel, readEmpty } = followedLog();
-  const pageUnlocked = Promise.withResolvers();
-  const { stat } = probe;
-  probe.stat = async (ino, replies) => {
-    const [before, found] = [kernel.size, stat(ino, replies)];
-    if (kernel.size < before) await pageUnlocked.promise;
-    return await found;
-  };
+  const { file, shown, kernel, readEmpty, unlockPage } = logWithLockedPage();
   shown.size = 20;
   await file.beforeWriteReply(WRITER, 200, 100);
   await readEmpty();
@@ -151,7 +158,7 @@ test("a lowering does not go above a cut that still waits for a page, whose zero
   [kernel.size, shown.size] = [200, 40];
   await readEmpty();
   expect(kernel.size).toBe(20);
-  pageUnlocked.resolve();
+  unlockPage();
   await file.align();
   expect(kernel.size).toBe(40);
 });
@@ -170,14 +177,7 @@ test("a lowering asks for the kernel's size again if a write has returned since 
 });
 
 test("a raise waits for a cut whose page stays locked through an outage", async () => {
-  const { file, probe, shown, kernel, readEmpty } = followedLog();
-  const pageUnlocked = Promise.withResolvers();
-  const { stat } = probe;
-  probe.stat = async (ino, replies) => {
-    const [before, found] = [kernel.size, stat(ino, replies)];
-    if (kernel.size < before) await pageUnlocked.promise;
-    return await found;
-  };
+  const { file, shown, kernel, readEmpty, unlockPage } = logWithLockedPage();
   const turn = () => new Promise((resolve) => setImmediate(resolve));
   jest.useFakeTimers();
   using _timers = { [Symbol.dispose]: () => jest.useRealTimers() };
@@ -188,7 +188,7 @@ test("a raise waits for a cut whose page stays locked through an outage", async 
   jest.advanceTimersByTime(OUTAGE_MS);
   await turn();
   expect(kernel.size).toBe(20);
-  pageUnlocked.resolve();
+  unlockPage();
   await raised;
   expect(kernel.size).toBe(80);
 });
