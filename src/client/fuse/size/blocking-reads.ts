@@ -3,9 +3,9 @@
  * stable series). So the writer waits for a READ that has locked one of them. After a truncate, that READ waits for a lowering, and the
  * lowering for the writer. resizer.ts breaks this cycle: it lowers the size first, and releases the READ.
  *
- *   a READ of several pages   fails, because its other pages would stay. It is read-ahead, so the kernel asks again, for one page.
- *   one of one page           fails too, perhaps with its call. A reader would use a padded page even after the writer has dropped it.
- *   that, for an old write    gets its short reply. The writer has probably returned, so the reader could fail again and again.
+ *   several pages              The READ fails, because its other pages would stay. It is read-ahead, so the kernel asks again.
+ *   one page, a recent write   It fails too, perhaps with its call. A reader would use a padded page even after the writer has dropped it.
+ *   one page, an older write   It gets its short reply. The writer has probably returned, so the reader could fail again and again.
  */
 import { addOffset } from "#client/fs/posix/offsets.ts";
 import type { ByteSpan } from "#client/fs/posix/size-bounds.ts";
