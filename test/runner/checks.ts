@@ -19,6 +19,8 @@ export const STATIC_CHECKS: readonly Check[] = [
 ];
 
 export const BUILD: Check = { name: "build", command: [process.execPath, "scripts/build.ts"] };
+export const JIT_BUILD: Check = { name: "build (JIT)", command: [...BUILD.command, "--jit"] };
+export const JIT_BINARY = join(REPO, "dist/kiseki-jit");
 
 export async function runCheck({ name, command }: Check): Promise<Result> {
   const begin = performance.now();

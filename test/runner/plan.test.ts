@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { plan, type Size, shards, testFiles, withinBudget } from "./plan.ts";
+import { plan, type Size, shards, shortFirst, testFiles, withinBudget } from "./plan.ts";
 import { REPO } from "./repo.ts";
 
 const FILES = [
@@ -26,6 +26,11 @@ test("each size selects its files, the longest first", () => {
     "scripts/version.test.ts",
   ]);
   expect(names("long", [".ts"])).toEqual(["src/a.long.test.ts", ...names("default", [".ts"])]);
+});
+
+test("short files start before the longest", () => {
+  const jobs = shortFirst(plan(FILES, "default", [".ts"], {}, TIMES));
+  expect(jobs.map(({ expectedSeconds }) => expectedSeconds)).toEqual([1, 70, 50, 30]);
 });
 
 test("shards take about the same time, and together have each job once", () => {
