@@ -23,6 +23,8 @@ const COMMITS = {
   b296cb5: "b296cb5439ea23928929712ecd176e662958f125",
   /** Release 0.8.0: data format 6, cluster format 7. */
   "33b4492": "33b4492f9a741cda9b2035f64c40ab84d75e7c89",
+  /** Release 0.9.0: data format 6, cluster format 7. */
+  b89ec4c: "b89ec4cb1ac72c22557953a158bb891b37276574",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);

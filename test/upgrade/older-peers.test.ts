@@ -13,14 +13,19 @@ afterAll(cleanUp);
 const kiseki = (...args: string[]): Promise<string> => runOk(KISEKI, args);
 const json = async (...args: string[]) => JSON.parse(await kiseki(...args, "--json"));
 
+const LONG_RELEASES = [
+  ["b296cb5", "0.7.0"],
+  ["33b4492", "0.8.0"],
+] as const;
+
 describe.each([
   ["c722b16", "0.1.0"],
   ["49f8500", "0.1.0"],
   ["01afa83", "0.4.0"],
   ["570f43d", "0.5.0"],
   ["0790f0e", "0.6.0"],
-  ...(IS_LONG ? ([["b296cb5", "0.7.0"]] as const) : []),
-  ["33b4492", "0.8.0"],
+  ...(IS_LONG ? LONG_RELEASES : []),
+  ["b89ec4c", "0.9.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -98,6 +103,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["0790f0e", "status"],
     ["b296cb5", "status"],
     ["33b4492", "status"],
+    ["b89ec4c", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

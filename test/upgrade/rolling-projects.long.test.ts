@@ -1,4 +1,4 @@
-/** A cluster of 0.3.0, 0.4.0 or 0.8.0 is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
+/** A cluster of 0.3.0, 0.4.0, 0.8.0 or 0.9.0 is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
 
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
@@ -23,6 +23,7 @@ for (const [version, release, transport] of [
   ["0.3.0", "9cc5e22", "tcp-direct"],
   ["0.4.0", "01afa83", "tcp"],
   ["0.8.0", "33b4492", "tcp"],
+  ["0.9.0", "b89ec4c", "tcp"],
 ] as const) {
   test(`a job continues through a rolling upgrade from ${version} and a rollback, and its bytes then spread (${transport})`, async () => {
     const old = await releaseBinary(release);

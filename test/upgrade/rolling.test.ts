@@ -26,9 +26,10 @@ const LONG_RELEASES = [
   ["0.5.0", "570f43d"],
   ["0.6.0", "0790f0e"],
   ["0.7.0", "b296cb5"],
+  ["0.8.0", "33b4492"],
 ] as const;
 
-test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.8.0", "33b4492"]] as const)(
+test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.9.0", "b89ec4c"]] as const)(
   "a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced",
   async (version, release) => {
     const old = await releaseBinary(release);

@@ -1,4 +1,4 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.8.0 stored, and the many grants of later formats, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.9.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
@@ -32,6 +32,8 @@ test.each([
   ...(IS_LONG ? LONG_ARCHIVES : []),
   ["33b4492", "data/pki", startNode],
   ["33b4492-cluster", "a/pki", startCluster],
+  ["b89ec4c", "data/pki", startNode],
+  ["b89ec4c-cluster", "a/pki", startCluster],
 ] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
