@@ -1,6 +1,6 @@
 /** kiseki run with --results and --stage: a job's snapshot and its writable second mount. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
@@ -14,6 +14,8 @@ import { withoutProgress } from "../support/progress.ts";
 let node: TestNode;
 /** The options with the tenant's own credentials. */
 let own: string[];
+/** The same for a second tenant, which also has a namespace `datasets`. */
+let lab: string[];
 
 const SNAPSHOT = ["--namespace", "datasets", "--snapshot", "v1"];
 
@@ -21,6 +23,8 @@ beforeAll(async () => {
   node = await TestNode.start();
   own = await mountArguments(node);
   for (const name of ["datasets", "climate"]) await runOk(KISEKI, ["namespace", "create", name, ...own]);
+  lab = ["--data-addr", node.addr, "--credentials", await node.credentials("lab")];
+  for (const name of ["datasets", "optics"]) await runOk(KISEKI, ["namespace", "create", name, ...lab]);
   const path = mountpoint();
   const fill = `cd ${path}; mkdir train; echo old > train/sample; ${KISEKI} snapshot create . v1; echo new > train/sample`;
   await runOk(KISEKI, ["run", path, ...own, ...ownFiles(), "--namespace", "datasets", "--", "sh", "-ec", fill]);
@@ -28,7 +32,29 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 const ownFiles = (): string[] => [...ownCacheArguments(), "--log-file", join(tempDirectory("run-log-"), "log")];
-const stored = (namespace: string, name: string): Promise<string> => runOk(KISEKI, ["cat", `kiseki://${namespace}/${name}`, ...own]);
+const stored = (namespace: string, name: string, tenant = own): Promise<string> =>
+  runOk(KISEKI, ["cat", `kiseki://${namespace}/${name}`, ...tenant]);
+const ofCa = (): string[] => ["--ca", join(node.dataDir, "pki")];
+
+async function grantOfLab(scope: string, label = "job"): Promise<string> {
+  const file = join(tempDirectory("grant-"), "grant.json");
+  await runOk(KISEKI, [
+    "tenant",
+    "grant",
+    "lab",
+    ...ofCa(),
+    ...lab,
+    "--namespace",
+    scope,
+    "--expires",
+    "1h",
+    "--label",
+    label,
+    "--out",
+    file,
+  ]);
+  return file;
+}
 
 async function withGrant(scope: string): Promise<string[]> {
   const { file } = await issueGrantFile(node, await node.credentials("t"), "--namespace", scope);
@@ -90,6 +116,31 @@ test("[JOB-7] with a Prolog's variables and a grant, the results go to the writa
   expect(await stored("climate", "granted")).toBe("old\n");
 });
 
+test("[JOB-9] a job reads one tenant and writes another with its own grant, which is renewed", async () => {
+  const grant = await grantOfLab("datasets:ro,optics:rw", "first");
+  const options = [...(await withGrant("datasets@v1")), "--tenant", "t", "--stage", "/train", "--results-credentials", grant];
+  const script = `${KISEKI} mount --replace $2; ${WAIT}; cat $1/train/sample > $2/renewed; sync $2/renewed`;
+  const log = join(tempDirectory("run-log-"), "log");
+  const job = start([...options, "--log-file", log], script, { KISEKI_TENANT: "lab", KISEKI_CREDENTIALS: grant });
+  await job.ready();
+  renameSync(await grantOfLab("datasets:ro,optics:rw"), grant);
+  await until(() => readFileSync(log, "utf8").includes("the credentials were renewed"), "the renewal");
+  await runOk(KISEKI, ["tenant", "revoke", "lab", ...ofCa(), "--label", "first"]);
+  job.proceed();
+  expect(await job.result()).toEqual({ ...SUCCEEDED, stderr: "kiseki: staged /train: 1 file, 4 B\n" });
+  expect(await stored("optics", "renewed", lab)).toBe("old\n");
+});
+
+test.each([
+  ["default", []],
+  ["optics", ["--results-namespace", "optics"]],
+])("[JOB-9] another tenant's credentials write to %s, whatever the variables of the first mount say", async (namespace, choice) => {
+  const env = { KISEKI_TENANT: "t", KISEKI_NAMESPACE: "datasets", KISEKI_CREDENTIALS_COMMAND: `cat ${await node.credentials("t")}` };
+  const options = ["--data-addr", node.addr, "--snapshot", "v1", "--results-credentials", await node.credentials("lab"), ...choice];
+  expect(await start(options, "cat $1/train/sample > $2/chosen", env).result()).toEqual(SUCCEEDED);
+  expect(await stored(namespace, "chosen", lab)).toBe("old\n");
+});
+
 test("a nested kiseki run still writes the results with a grant, if it names their namespace", async () => {
   const [grant, data, results] = [await withGrant("datasets:ro,climate:rw"), mountpoint(), mountpoint()];
   const inner = ["env", "-u", "KISEKI_SNAPSHOT", KISEKI, "run", results, ...grant, ...ownFiles(), "--namespace", "climate", "--"];
@@ -123,6 +174,9 @@ test("[JOB-7] if the second mount or the staging fails, the command does not run
   const cases: [string[], number, string][] = [
     [readOnly, 4, "can write no namespace"],
     [[...readOnly, "--results-namespace", "datasets"], 4, "namespace datasets: this grant cannot write it"],
+    [[...own, "--results-credentials", await grantOfLab("datasets:ro")], 4, "can write no namespace"],
+    [[...own, "--results-credentials", await grantOfLab("datasets:rw,default:rw")], 2, "--results-namespace"],
+    [[...own, "--results-credentials", join(tempDirectory("run-"), "missing.json")], 1, "missing.json"],
     [[...own, "--stage", "/trian"], 1, "/trian: no such file"],
     [[...own, "--stage", "kiseki://datasets/train"], 2, "expected a path from the root"],
   ];
@@ -141,6 +195,8 @@ test("wrong usage mounts nothing, and --mkdir leaves no directory", async () => 
     [["--results", ""], "not empty"],
     [["--stage", ""], "not empty"],
     [["--results-namespace", "climate"], "needs --results"],
+    [["--results-credentials", "job.json"], "needs --results"],
+    [["--results", join(parent, "results"), "--results-credentials", ""], "not empty"],
   ];
   for (const [options, message] of cases) {
     const result = await kiseki(["run", "--mkdir", data, ...own, ...options, "--", "echo", "ran"]);

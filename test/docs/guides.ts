@@ -169,8 +169,12 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     },
   },
   "docs/operate/PROJECTS.md": {
-    instructions: { "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice" },
+    instructions: {
+      "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice",
+      "a dataset in `/nvme/imagenet`": "create_dataset /nvme/imagenet",
+    },
     commands: {
+      "out/again.csv": { check: "kiseki cat kiseki://climate/labels.csv kiseki://climate/again.csv | diff <(seq 1000; seq 1000) -" },
       "kiseki mount /mnt/datasets": { check: "runuser -u alice ls /mnt/datasets && ! touch /mnt/datasets/x" },
       "kiseki mount /mnt/all": { check: "touch /mnt/all/climate && ! touch /mnt/all/datasets/x" },
       "--serial": { placeholder: ["7ca8...", "$(kiseki tenant grants acme --ca /srv/kiseki/pki | awk '/alice/ { print $2 }')"] },

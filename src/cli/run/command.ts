@@ -9,12 +9,13 @@ type RunCommandOptions = LongOptions & {
   stage?: string[];
   results?: string;
   resultsNamespace?: string;
+  resultsCredentials?: string;
   mkdir?: boolean;
   linger: string;
   flushTimeout: string;
 };
 
-type ResultsOptions = LongOptions & { o?: string[]; resultsNamespace?: string; heldBy?: number };
+type ResultsOptions = LongOptions & { o?: string[]; resultsNamespace?: string; resultsCredentials?: string; heldBy?: number };
 
 const HELP = `
 Exit status: that of the command; 128+N if signal N ended it; 127 if it was not found; 126 if it could not be executed;
@@ -37,6 +38,10 @@ export function registerRun(program: Command): void {
       "--results-namespace <name>",
       "namespace for --results (default: that of the first mount if it is writable, otherwise the grant's only writable one)",
     )
+    .option(
+      "--results-credentials <file>",
+      "credentials for --results, which may be of another tenant; its namespace is then --results-namespace, the grant's only writable one, or default",
+    )
     .option("--mkdir", "create each mountpoint that is missing, and delete it afterwards")
     .option("--linger <time>", "how long to wait for processes that outlive the command", "10s")
     .option("--flush-timeout <time>", "how long the final flush waits for an unreachable storage node", "30s")
@@ -50,6 +55,9 @@ export function registerRun(program: Command): void {
     }
     if (options.resultsNamespace !== undefined && options.results === undefined)
       command.error("error: --results-namespace needs --results");
+    if (options.resultsCredentials !== undefined && options.results === undefined)
+      command.error("error: --results-credentials needs --results");
+    if (options.resultsCredentials === "") command.error("error: --results-credentials needs a path that is not empty");
     // An unset variable in a job script would otherwise name the working directory, or the whole tree.
     if (options.results === "" || options.stage?.includes("")) command.error("error: --results and --stage need a path that is not empty");
     requireWorkingDirectory(`cannot run ${words[0]}`);
@@ -61,6 +69,7 @@ export function registerRun(program: Command): void {
       commandLength: words.length,
       results: options.results,
       resultsNamespace: options.resultsNamespace,
+      resultsCredentials: options.resultsCredentials,
       datasets: options.stage ?? [],
       mkdir: options.mkdir === true,
       linger: options.linger,
@@ -75,12 +84,13 @@ function registerResultsMount(program: Command): void {
     .command("mount-results", { hidden: true })
     .argument("<mountpoint>")
     .option("--results-namespace <name>")
+    .option("--results-credentials <file>")
     .option("--held-by <pid>", "", Number)
     .option("-o <options>", "", collect);
   for (const option of MOUNT_OPTIONS) command.addOption(toLongOption(option));
   command.action(async (mountpoint: string, options: ResultsOptions) => {
     const { mountResults } = await import("./results-mount.ts");
-    const { o: words = [], resultsNamespace: namespace, heldBy: runPid } = options;
-    await mountResults({ mountpoint, given: givenLongOptions(options), words, namespace, runPid });
+    const { o: words = [], resultsNamespace: namespace, resultsCredentials: credentialsPath, heldBy: runPid } = options;
+    await mountResults({ mountpoint, given: givenLongOptions(options), words, namespace, credentialsPath, runPid });
   });
 }

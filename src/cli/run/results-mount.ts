@@ -31,6 +31,9 @@ const OF_DATA_MOUNT: readonly MountOptionName[] = [
   "holder",
 ];
 
+/** With --results-credentials, these options belong to the data mount too. In another tenant, the same name is another namespace. */
+const OF_DATA_TENANT: readonly MountOptionName[] = ["tenant", "namespace", "credentials", "credentials_command"];
+
 /** The data mount and this one. */
 const MOUNTS_OF_JOB = 2;
 
@@ -41,17 +44,21 @@ export interface ResultsRequest {
   readonly words: readonly string[];
   /** The value of --results-namespace. */
   readonly namespace: string | undefined;
+  /** The value of --results-credentials. */
+  readonly credentialsPath: string | undefined;
   /** The process of `kiseki run`; see MountConfig.heldBy. */
   readonly runPid: number | undefined;
 }
 
 /** Returns when the mount is ready. @throws ConfigError, CommandError, CredentialsError */
 export async function mountResults(request: ResultsRequest): Promise<void> {
-  const { runPid, namespace } = request;
+  const { runPid, namespace, credentialsPath } = request;
   const mountpoint = resolveMountpoint(request.mountpoint, true);
   checkIsDirectory(mountpoint);
   const { given, kernelFlags } = parseMountWords(request.words);
-  const layers = optionLayers(request.given, given).map((layer) => layer.filter(({ name }) => !OF_DATA_MOUNT.includes(name)));
+  const omitted = credentialsPath === undefined ? OF_DATA_MOUNT : [...OF_DATA_MOUNT, ...OF_DATA_TENANT];
+  const layers = optionLayers(request.given, given).map((layer) => layer.filter(({ name }) => !omitted.includes(name)));
+  if (credentialsPath !== undefined) layers.unshift([{ name: "credentials", text: credentialsPath, source: "--results-credentials" }]);
   const options = new GivenOptions(layers);
   const configOf = (text: string | undefined): MountConfig => {
     const chosen: GivenOption[] = text === undefined ? [] : [{ name: "namespace", text, source: "--results-namespace" }];
@@ -62,7 +69,8 @@ export async function mountResults(request: ResultsRequest): Promise<void> {
 
   const [asked, credentials] = await new MountAttempts({ ...configOf(namespace), ...start }).unlock();
   const { grant } = credentials;
-  const config = namespace === undefined && grant !== undefined ? configOf(writableNamespace(grant, asked)) : asked;
+  const ofData = credentialsPath === undefined ? String(asked.namespaces) : null;
+  const config = namespace === undefined && grant !== undefined ? configOf(writableNamespace(grant, ofData)) : asked;
   const attempts = new MountAttempts({ ...config, ...start }, credentials);
   const stop = untilStopped();
   const attempt = async (): Promise<void> => {
@@ -76,10 +84,10 @@ export async function mountResults(request: ResultsRequest): Promise<void> {
   await attempts.repeat(attempt, options.read("retry") ?? 0, stop, (cause) => say(`warning: ${cause}; retrying`));
 }
 
-/** The namespace of the job's data if the grant can write it, and otherwise the only one that it can write. @throws CommandError */
-function writableNamespace(grant: SealedGrant, { namespaces }: MountConfig): string {
+/** Returns `preferred` if the grant can write it, and otherwise the only namespace that it can write. @throws CommandError */
+function writableNamespace(grant: SealedGrant, preferred: string | null): string {
   const writable = grant.namespaces.filter(({ isWritable }) => isWritable).map(({ name }) => name);
-  const [name, ...others] = writable.includes(String(namespaces)) ? [String(namespaces)] : writable;
+  const [name, ...others] = preferred !== null && writable.includes(preferred) ? [preferred] : writable;
   if (name === undefined) {
     throw new CommandError(ExitStatus.notAuthorized, "this grant can write no namespace; ask for one that can take the job's results");
   }
