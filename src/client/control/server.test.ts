@@ -8,7 +8,14 @@ import { LatencyHistogram } from "#common/metrics/latency-histogram.ts";
 import { until } from "#test/support/deadline.ts";
 import { freePort } from "#test/support/free-port.ts";
 import { ControlClient, ControlUnreachable } from "./client.ts";
-import { ControlError, type ControlTarget, type StageControlOptions, type StageEvent, type StagingControl } from "./control.ts";
+import {
+  ControlError,
+  type ControlTarget,
+  type StageControlOptions,
+  type StageEvent,
+  type StagingControl,
+  UNKNOWN_ROUTE,
+} from "./control.ts";
 import { type ControlServer, serveControl, serveMetrics } from "./server.ts";
 import { type CacheStats, collectStats } from "./stats.ts";
 
@@ -257,4 +264,8 @@ test("malformed requests are refused without side effects", async () => {
   expect((await client.stats()).pid).toBe(process.pid);
   rmSync(short);
   await server.close();
+});
+
+test("the text for an unknown route is the one that released commands recognize", () => {
+  expect(UNKNOWN_ROUTE).toBe("no such request");
 });

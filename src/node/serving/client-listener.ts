@@ -2,6 +2,7 @@
 
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { CERTIFICATE_REVOKED } from "#common/protocol/refusals.ts";
 import { type FrameHandler, type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
 import { isIssuer } from "#common/transport/tls/tcp-tls-identity.ts";
 import type { Connection, Listener, Peer, TlsIdentity, Transport } from "#common/transport/transport.ts";
@@ -178,7 +179,7 @@ export class ClientListener<Handler extends ClientHandler> {
         { serial: serial.toLowerCase(), remoteAddress: frames.connection.remoteAddress },
         "connection closed: its certificate was revoked",
       );
-      frames.close("its certificate was revoked");
+      frames.close(CERTIFICATE_REVOKED);
     }
   }
 

@@ -2,7 +2,7 @@
 import { createHash } from "node:crypto";
 import { NodeError } from "../errors.ts";
 
-/** The node does not know the client's address or credentials file. A client that does replaces this text. */
+/** The node does not know the client's address or credentials file. Released clients recognize this text and replace it, so it cannot change. */
 export const MIGRATE_COMMAND = "kiseki migrate --data-addr HOST:PORT --credentials FILE";
 
 /** Uses an error code of protocol 12, so that older clients print the message too. */

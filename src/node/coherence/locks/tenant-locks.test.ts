@@ -1,6 +1,5 @@
 /** Locks between sessions, on a running node. */
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { NodeError } from "#common/protocol/errors.ts";
 import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "#common/protocol/messages.ts";
 import { END_OF_FILE, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
@@ -166,7 +165,7 @@ test("a silent session's locks go to a mount that requests them, and the old hol
       ns,
       delta: makeDelta(id, { puts: [{ key: inodeKey(ino), link: 0, chunks: [], value: new Uint8Array(1) }] }),
     });
-  expect(await change(1, 7)?.catch((error) => error)).toMatchObject(new NodeError("lock_lost"));
+  expect(await change(1, 7)?.catch((error) => error)).toMatchObject({ code: "lock_lost", message: expect.stringMatching(/\binode 7:/) });
   await change(2, 9);
   await a.client?.call("lockReturn", { ns, inos: [7] });
   await change(3, 7);
