@@ -12,10 +12,18 @@ function resembles(a: Uint8Array, b: Uint8Array): boolean {
   return false;
 }
 
+/** A wrapped key is random, so a block of zeros or a missing block shows a corrupt one. */
+function isErased({ wrapped }: StoredKey): boolean {
+  for (let at = 0; at < DATA_KEY_BYTES; at += BLOCK_BYTES)
+    if (wrapped.subarray(at, at + BLOCK_BYTES).every((byte) => byte === 0)) return true;
+  return false;
+}
+
 /**
  * Describes the first key of `before` that `now` lacks, or returns null. Both lists are sorted by epoch.
  * @param mayHaveGoneBack the newest keys may have been given up, and others have taken their epochs: an earlier backup was restored, or a
- * cluster has withdrawn a key that no quorum had stored
+ * cluster has withdrawn a key that no quorum had stored. That includes the first key, if the restored backup is older than the tenant's
+ * first mount
  */
 export function changedKey(before: readonly StoredKey[], now: readonly StoredKey[], mayHaveGoneBack: boolean): string | null {
   const isKept = (key: StoredKey): boolean =>
@@ -24,6 +32,6 @@ export function changedKey(before: readonly StoredKey[], now: readonly StoredKey
   const lost = before[first];
   if (lost === undefined) return null;
   const hasRemains = before.slice(first).some((key) => now.slice(first).some(({ wrapped }) => resembles(wrapped, key.wrapped)));
-  if (mayHaveGoneBack && first > 0 && !hasRemains) return null;
+  if (mayHaveGoneBack && now.length > 0 && !hasRemains && !now.slice(first).some(isErased)) return null;
   return `the key of epoch ${lost.epoch} ${now.some(({ epoch }) => epoch === lost.epoch) ? "has changed" : "is missing"}`;
 }

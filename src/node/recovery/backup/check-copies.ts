@@ -27,6 +27,21 @@ export async function* problemsOfCopy(path: string, onChunk: (id: Uint8Array) =>
   }
 }
 
+/** Whether a copy of a shard is known to have no records. @throws NodeError; system errors */
+export async function isEmptyCopy(path: string): Promise<boolean> {
+  let shard: SqliteShard | null = null;
+  try {
+    shard = SqliteShard.openForReading(path);
+    return shard.summary().totals.usage.bytes === 0;
+  } catch (error) {
+    const failure = toNodeError(error);
+    if (isCorruption(failure)) return false;
+    throw failure;
+  } finally {
+    await shard?.close();
+  }
+}
+
 /** A shard's error may name its file and then a remedy, but neither applies to a temporary copy. */
 function withoutPath(line: string, path: string): string {
   return line.includes(`${path}: `) ? line.replace(`${path}: `, "").replace(/; .*/, "") : line;

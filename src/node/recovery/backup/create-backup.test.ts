@@ -118,6 +118,39 @@ test("[BACKUP-17] backups continue after a rotation, the restore of an earlier b
   expect(await backUp()).toMatchObject({ kept: 1, lines: [] });
 });
 
+/** Restores a backup from before the tenant "late", whose key is in a later backup. */
+async function restoreWithoutTenant(): Promise<void> {
+  const first = await backUp();
+  await store("late", 3);
+  node.node.storage.database.addKey("late", 1, newKey());
+  await backUp({ keep: 2 });
+  await node.node.stop();
+  data = await restore(first.name);
+  node = await TestNode.start({ dataDir: data });
+}
+
+test("[BACKUP-17] after a restore, a tenant may be created again, but a flipped bit in another key fails the backup", async () => {
+  await restoreWithoutTenant();
+  await store("late", 4);
+  node.node.storage.database.addKey("late", 1, newKey());
+  const key = node.node.storage.database.keys("t")[0].wrapped;
+  await node.node.stop();
+  changeKeys(`UPDATE keys SET wrapped = x'${key.with(20, key[20] ^ 1).toHex()}' WHERE tenant = 't'`);
+  await expect(backUp()).rejects.toThrow("tenant t: the key of epoch 1 has changed");
+  changeKeys(`UPDATE keys SET wrapped = x'${key.toHex()}' WHERE tenant = 't'`);
+  expect(await backUp()).toMatchObject({ kept: 1, lines: [] });
+});
+
+test("[BACKUP-17] after a restore, a tenant may lack its first key only while it has no records", async () => {
+  await restoreWithoutTenant();
+  await (await node.client("late")).close();
+  const keyless = await backUp({ keep: 3 });
+  expect([keyless.lines, manifest(keyless.name).tenants]).toEqual([[], expect.arrayContaining(["late"])]);
+  rmSync(join(root, "backup", "points", keyless.name), { recursive: true });
+  await store("late", 4);
+  await expect(backUp()).rejects.toThrow("tenant late: the key of epoch 1 is missing");
+});
+
 test("[BACKUP-18, BACKUP-19] a bad page is reported and stays bad after a restore, and the last intact backup stays", async () => {
   const good = await backUp();
   await store("t", 3);

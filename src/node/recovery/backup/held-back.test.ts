@@ -122,6 +122,19 @@ test("[BACKUP-20] a changed key does not replace the stored one", async () => {
   expect(await backup()).toMatchObject({ keys: [{ epoch: 1, wrapped: KEY.toBase64() }], namespaces: good.namespaces });
 });
 
+test("[BACKUP-17, BACKUP-20] another first key replaces the stored one only after a restore", async () => {
+  const key = new Uint8Array(48).fill(9);
+  await change("node.db", `UPDATE keys SET wrapped = x'${key.toHex()}'`);
+  await node.restart();
+  await until(() => heldBack().length > 0);
+  await node.node.stop();
+  writeFileSync(new DataDirectory(node.dataDir).restored, "");
+  await node.restart();
+  await node.node.maintenance.protection.gc({ ...GC, takeStore: true });
+  await until(async () => (await backup()).keys[0].wrapped === key.toBase64());
+  expect(heldBack()).toEqual([]);
+});
+
 longTest("[BACKUP-20] without an earlier copy, a corrupt record is backed up, and a large database with a bad page is not", async () => {
   const forgetBackup = (): void => {
     for (const key of [...s3.bucket.objects.keys()]) if (key.endsWith("/tenant-t")) s3.bucket.objects.delete(key);

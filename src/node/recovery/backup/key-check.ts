@@ -64,6 +64,8 @@ export interface KeyCheck {
   readonly now: BackedUpKeys;
   /** The tenants that have a namespace now. */
   readonly present: ReadonlySet<string>;
+  /** Whether none of the tenant's namespaces has a record. */
+  readonly isEmpty: (tenant: string) => Promise<boolean>;
   /** The data was restored, and no node has started in it since. */
   readonly isRestored: boolean;
   readonly warn: (line: string) => void;
@@ -80,7 +82,7 @@ export interface KeyChange {
  * Compares with the previous backup. If that one is unreadable, or of a release that did not compare, the one before it counts too.
  * @throws the store's errors
  */
-export async function findKeyChanges({ store, points, now, present, isRestored, warn }: KeyCheck): Promise<KeyChange[]> {
+export async function findKeyChanges({ store, points, now, present, isEmpty, isRestored, warn }: KeyCheck): Promise<KeyChange[]> {
   const changes = new Map<string, KeyChange>();
   for (const [backup, point] of [...points].reverse()) {
     const before = await readKeysOfPoint(store, backup, point);
@@ -92,6 +94,8 @@ export async function findKeyChanges({ store, points, now, present, isRestored, 
     for (const [tenant, keys] of before.keys) {
       // The restored backup may be older than the tenant.
       if (now.shredded.has(tenant) || changes.has(tenant) || (mayHaveGoneBack && !present.has(tenant))) continue;
+      // A tenant gets its first key from its first client.
+      if (mayHaveGoneBack && !now.keys.has(tenant) && (await isEmpty(tenant))) continue;
       const change = changedKey(keys, now.keys.get(tenant) ?? [], mayHaveGoneBack);
       if (change !== null) changes.set(tenant, { tenant, backup, change });
     }
