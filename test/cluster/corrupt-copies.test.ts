@@ -5,6 +5,9 @@ import { randomBytes } from "node:crypto";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import { readKeys } from "#node/cluster/state/read-keys.ts";
 import type { ClusterReport } from "#node/cluster/status/report.ts";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
@@ -26,6 +29,14 @@ const BEFORE_SCRUB_MS = 8_000;
 /** Waits without running `kiseki cluster status` for each check. */
 function untilReported(cluster: TestCluster, holds: (report: ClusterReport) => boolean, what: string): Promise<void> {
   return untilHousekeeping(() => cluster.report().then((report) => report !== null && holds(report)), what);
+}
+
+/** The nodes to which no tenant returns now. */
+async function nodesOnProbation(cluster: TestCluster): Promise<string[]> {
+  const file = readClusterFile(cluster.file);
+  const etcd = etcdOf(file);
+  const { state } = await readKeys(etcd, prefixOf(file), [Key.health.below()]).finally(() => etcd.close());
+  return [...cluster.nodes.keys()].filter((node) => JSON.parse(state.text(Key.health(node)) ?? "{}").isOnProbation);
 }
 
 const isHealthy = ({ problems }: ClusterReport): boolean => problems.length === 0;
@@ -100,7 +111,7 @@ test("[SNAP-5, CHECK-2, CLUSTER-9] a corrupt replica is found by a reader, by --
   await Promise.all([mount, old, fresh].map((each) => each.unmount()));
 });
 
-test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an intact replica, and the read succeeds", async () => {
+test("[CLUSTER-9, CLUSTER-17] an owner that meets a corrupt record hands the tenant to an intact replica, and the read succeeds", async () => {
   const cluster = await clusterWithFile(["a", "b"]);
   const first = await cluster.owner();
   const second = first === "a" ? "b" : "a";
@@ -115,11 +126,10 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
   const mount = await TestMount.mount(cluster);
   expect(await sh(mount, "cat d/f")).toBe(NEW);
   expect(hasLogged(FOUND)).toBe(true);
-  // The log is the proof, because the tenant returns home as soon as the copy there is replaced.
   await until(() => cluster.node(first).log().includes("this node serves the tenant", restartedAt), "the intact replica to have served");
-  await cluster.pinTenants();
   await until(() => hasLogged(REPLACED));
   await untilReported(cluster, isHealthy, "the cluster to be healthy");
+  expect([await cluster.owner(), await nodesOnProbation(cluster)]).toEqual([first, [second]]);
   expect(await verify(cluster)).toMatchObject({ status: 0 });
   await mount.unmount();
 });

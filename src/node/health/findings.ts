@@ -24,19 +24,21 @@ interface CorruptShard extends ShardName {
   fileFault: string | null;
 }
 
+type ShardListener = (tenant: string, isCorrupt: boolean) => void;
+
 const nameOf = ({ tenant, namespace }: ShardName): string => `${tenant}/${namespace}`;
 
 export class Findings {
-  /** Called when a shard is first known to be corrupt, possibly within the read that has found it. */
-  readonly #onCorruptShard: (tenant: string) => void;
+  /** Called when a shard is first known to be corrupt, possibly within the read that has found it, and when it no longer is. */
+  readonly #onChange: ShardListener;
   readonly #logger: Logger;
   /** The corrupt shards, by <tenant>/<namespace>. */
   readonly #shards = new Map<string, CorruptShard>();
   /** The faulty chunks, by <tenant>/<id>. */
   readonly #chunks = new Map<string, ChunkName>();
 
-  constructor(logger: Logger, onCorruptShard: (tenant: string) => void = () => undefined) {
-    this.#onCorruptShard = onCorruptShard;
+  constructor(logger: Logger, onChange: ShardListener = () => undefined) {
+    this.#onChange = onChange;
     this.#logger = logger;
   }
 
@@ -67,12 +69,14 @@ export class Findings {
     if (known !== undefined) return;
     if (found === null) this.#logger.error({ tenant, namespace }, "this node's metadata of the namespace was reported as corrupt");
     this.#shards.set(`${tenant}/${namespace}`, shard);
-    this.#onCorruptShard(tenant);
+    this.#onChange(tenant, true);
   }
 
   /** The shard was replaced or deleted, or its corrupt records were. */
   removeShard(tenant: string, namespace: string): void {
-    if (this.#shards.delete(`${tenant}/${namespace}`)) this.#logger.info({ tenant, namespace }, "the namespace's corrupt metadata is gone");
+    if (!this.#shards.delete(`${tenant}/${namespace}`)) return;
+    this.#logger.info({ tenant, namespace }, "the namespace's corrupt metadata is gone");
+    this.#onChange(tenant, false);
   }
 
   /** Records a faulty chunk. Returns false if too many are known already. */

@@ -74,6 +74,15 @@ export class HealthReporter {
     void this.#publish();
   }
 
+  /**
+   * Call it when a corrupt shard is found, and when it is gone. The report is published at once, because a small shard is replaced within
+   * a tick, and its tenant would then return.
+   */
+  noteCorruption(): void {
+    this.own.extendProbation();
+    void this.#publish();
+  }
+
   #log(): void {
     const cause = describeCauses(this.own.faults);
     if (cause === this.#loggedCause) return;
