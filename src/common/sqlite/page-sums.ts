@@ -27,6 +27,9 @@ const BLOCK_ENTRIES = 512;
 /** A connection caches up to 1 MiB of entries, for 512 MiB of its database. */
 const CACHED_BLOCKS_MAX = 256;
 
+/** The errors of a change on a read-only disk, or by a user who may only read. */
+const READ_ONLY_CODES = ["EROFS", "EACCES", "EPERM"];
+
 const entry = new Uint32Array(ENTRY_WORDS);
 
 export function sumsPath(database: string): string {
@@ -57,6 +60,12 @@ export function sumsOf(database: Uint8Array): Uint32Array {
   return entries;
 }
 
+/** The first page from `first` to `last` that has no entry in the content of a file of sums, or null. */
+export function firstUnknownPage(sums: Uint32Array, first: number, last: number): number | null {
+  for (let page = first; page <= last; page++) if (entryOf(sums, page, page) === null) return page;
+  return null;
+}
+
 /** Deletes the sums durably, which accepts the database as it is. @throws system errors */
 export function removeSums(database: string): void {
   if (!existsSync(sumsPath(database))) return;
@@ -78,7 +87,9 @@ function changeCounterOf(firstPage: Uint8Array): number {
 /** Threads and processes may share the file: SQLite never lets one of them read a page that another is writing. */
 export class PageSums implements Disposable {
   readonly #database: string;
-  readonly #isReadOnly: boolean;
+  #isReadOnly: boolean;
+  /** The sums are outdated, but are in a file that cannot be changed. */
+  #isIgnored = false;
   #fd: number | null = null;
   /** Sums were changed for pages that SQLite has not synced yet. */
   #isChanged = false;
@@ -102,10 +113,24 @@ export class PageSums implements Disposable {
       this.#fd = this.#isReadOnly ? openSync(path, "r") : openOwned(path, "r+");
     } catch (error) {
       if (this.#isReadOnly || codeOf(error) === "EMFILE" || codeOf(error) === "ENFILE") throw error;
-      // Sums that cannot follow their pages must go.
-      removeSums(this.#database);
+      this.#isReadOnly = !this.#remove();
+      if (this.#isReadOnly) return this.#open();
     }
     return this.#fd;
+  }
+
+  /**
+   * Sums that cannot follow their pages must go. Returns false if the directory is read-only. The sums then still check each read, and
+   * a write of a page fails. @throws system errors
+   */
+  #remove(): boolean {
+    try {
+      removeSums(this.#database);
+      return true;
+    } catch (error) {
+      if (READ_ONLY_CODES.includes(codeOf(error))) return false;
+      throw error;
+    }
   }
 
   /** Forgets a file that somebody has deleted. Other connections use its successor. */
@@ -183,6 +208,7 @@ export class PageSums implements Disposable {
 
   /** Checks a page that was read from the database file. `content` is null if the file ends before the page does. @throws system errors */
   accepts(page: number, content: Uint8Array | null): boolean {
+    if (this.#isIgnored) return true;
     this.#flush();
     const found = content === null ? null : Bun.hash.crc32(content);
     if (found !== null && found === this.#cached(page)) return true;
@@ -245,6 +271,8 @@ export class PageSums implements Disposable {
   compareChanges(firstPage: Uint8Array): void {
     this.dropCache();
     if (changeCounterOf(firstPage) <= (this.#get(0) ?? -1)) return;
+    this.#isIgnored = this.#isReadOnly;
+    if (this.#isIgnored) return;
     this.truncate(0);
     this.recordChanges(firstPage);
   }
