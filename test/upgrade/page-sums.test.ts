@@ -3,8 +3,10 @@ import { afterAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
-import { badPagesOf } from "#common/sqlite/database-files.ts";
+import { badPagesOf, stepsWithoutSums } from "#common/sqlite/database-files.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestCluster } from "../support/cluster/test-cluster.ts";
+import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { shardFile } from "../support/node/corrupt-shard.ts";
@@ -18,7 +20,7 @@ const KEYS = Array.from({ length: 40 }, (_, i) => inodeKey(100 + i));
 const contentOf = (round: number): Uint8Array => new Uint8Array(Buffer.alloc(2_000, `round ${round};`));
 
 /** Checks that the records are those of the round before, and overwrites them. */
-async function nextRound(node: TestNode, round: number): Promise<void> {
+async function nextRound(node: TestNode | TestCluster, round: number): Promise<void> {
   const client = await connect(node.addr, identityIn(await node.credentials("t")));
   try {
     const { records } = (await client.call("get", { ns: "default", keys: KEYS })).response;
@@ -51,6 +53,24 @@ test("[TRUST-12] a rollback to 0.8.0 and a second upgrade raise no alarm, and a 
   content[content.indexOf("round 2;")] ^= 1;
   writeFileSync(shardFile(node), content);
   expect(await badPagesOf(shardFile(node))).toHaveLength(1);
+});
+
+test("[TRUST-11] after an upgrade from 0.8.0, the pages of a single node and of each replica get their sums without a scrub", async () => {
+  const noScrub = ["--scrub-rate", "0"];
+  const [single, cluster] = await Promise.all([
+    TestNode.start({ binary: PREVIOUS, args: noScrub }),
+    TestCluster.start({ names: ["a", "b"], binary: PREVIOUS, init: ["--lease", "10s"], serve: () => noScrub }),
+  ]);
+  for (const site of [single, cluster]) await nextRound(site, 0);
+  const nodes = [single, ...cluster.nodes.values()];
+  const isReplicated = ({ replicas }) => replicas.length === 2 && replicas.every(({ behind }) => behind === 0);
+  await until(async () => (await cluster.report())?.tenants.some(isReplicated) === true, "the replica");
+  await Promise.all(nodes.map((node) => node.stop()));
+  for (const node of nodes) expect(stepsWithoutSums(shardFile(node))).not.toEqual([]);
+  await Promise.all(nodes.map((node) => Object.assign(node, { binary: KISEKI }).restart()));
+  await until(() => nodes.every((node) => stepsWithoutSums(shardFile(node)).length === 0), "the sums of all pages");
+  await Promise.all(nodes.map((node) => node.kill()));
+  for (const node of nodes) expect(await badPagesOf(shardFile(node))).toEqual([]);
 });
 
 longTest("[TRUST-12] neither does any other way in which the two releases stop", async () => {

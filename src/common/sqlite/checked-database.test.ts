@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import { Chance, SEED } from "#test/random/settings.ts";
 import { requireIntactPages, withoutPageChecks, withPageSums } from "./checked-database.ts";
-import { badPagesOf, copySums } from "./database-files.ts";
+import { badPagesOf, copySums, STEP_PAGES, stepsWithoutSums } from "./database-files.ts";
 import { ENTRY_BYTES, sumsOf, sumsPath } from "./page-sums.ts";
 import { FAULTS, injectFault } from "./testing/faults.ts";
 
@@ -186,6 +186,17 @@ test("[TRUST-12] another program may close the database of a killed process, or 
   // A lost write of the first page takes the counter of transactions back.
   writeFileSync(path, earlier.subarray(0, PAGE_BYTES), { flag: "r+" });
   expect(outcome(2, { journaling: "rollback" })).toBe(CORRUPT.code);
+});
+
+test("the steps without sums cover exactly the pages that lack one", async () => {
+  const pages = written(1).length / PAGE_BYTES;
+  expect([stepsWithoutSums(path), stepsWithoutSums(`${path}-absent`)]).toEqual([[], []]);
+  const sums = readFileSync(sumsPath(path));
+  for (const page of [3, 2 + STEP_PAGES, 3 + STEP_PAGES, pages]) sums.fill(0, page * ENTRY_BYTES, (page + 1) * ENTRY_BYTES);
+  writeFileSync(sumsPath(path), sums);
+  expect(stepsWithoutSums(path)).toEqual([3, 3 + STEP_PAGES, pages]);
+  rmSync(sumsPath(path));
+  expect(stepsWithoutSums(path)).toHaveLength(Math.ceil(pages / STEP_PAGES));
 });
 
 test("closing does not leave the file to the garbage collector", () => {

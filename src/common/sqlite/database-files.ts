@@ -1,8 +1,8 @@
 /** Checks, copies, renames and deletes a database's file together with its sums (page-sums.ts). */
-import { closeSync, existsSync, fstatSync, openSync, readSync, renameSync, rmSync } from "node:fs";
+import { closeSync, existsSync, fstatSync, openSync, readFileSync, readSync, renameSync, rmSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
-import { PageSums, removeSums, sumsPath } from "./page-sums.ts";
+import { ENTRY_BYTES, firstUnknownPage, PageSums, removeSums, sumsPath } from "./page-sums.ts";
 
 /** Checking this many pages takes a fraction of a millisecond. */
 export const STEP_PAGES = 64;
@@ -53,6 +53,21 @@ export async function badPagesOf(database: string): Promise<number[]> {
 /** Gives each page of a new database a sum, unless it has one. Otherwise a page would be unprotected until its first read. */
 export async function addSums(database: string): Promise<void> {
   await badPagesOf(database);
+}
+
+/**
+ * The first pages of the steps of STEP_PAGES that cover all pages without a sum. It does not open the database, so that may be in use.
+ * @throws system errors
+ */
+export function stepsWithoutSums(database: string): number[] {
+  const last = Math.floor((statSync(database, { throwIfNoEntry: false })?.size ?? 0) / PAGE_BYTES);
+  const sums = new Uint8Array((last + 1) * ENTRY_BYTES);
+  if (hasSums(database)) sums.set(readFileSync(sumsPath(database)).subarray(0, sums.length));
+  const entries = new Uint32Array(sums.buffer);
+  const steps: number[] = [];
+  for (let page = firstUnknownPage(entries, 1, last); page !== null; page = firstUnknownPage(entries, page + STEP_PAGES, last))
+    steps.push(page);
+  return steps;
 }
 
 /** Names bad pages in a message. */

@@ -2,14 +2,17 @@
  * Slowly verifies every record and chunk, so that corruption is found while a replica or a backup still has the data. That includes the
  * records of snapshots, and the copies that this node keeps as a replica. A round starts a week after the previous one started, and resumes
  * after a restart (DIR/scrub.json). A second loop rechecks the findings, so that they end soon after their remedy.
+ * A third reads the pages that have no checksum, as after an upgrade from 0.8.0, which gives them one. It also runs without rounds.
  */
 import { readFileSync } from "node:fs";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { z } from "zod";
 import { Serial } from "#common/async/serial.ts";
 import type { Logger } from "#common/log.ts";
 import { replaceFile } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { CHUNK_PARTS, KIB, MIB } from "#common/protocol/limits.ts";
+import { stepsWithoutSums } from "#common/sqlite/database-files.ts";
 import type { LocalShards } from "#node/cluster/member.ts";
 import { type Findings, type ShardName, savedFindingsSchema } from "#node/health/findings.ts";
 import { nodeCounts } from "#node/health/node-counts.ts";
@@ -49,6 +52,8 @@ export interface ScrubberOptions {
   /** The tenants that this node serves. */
   readonly tenants: ReadonlyMap<string, Tenant>;
   readonly shards: LocalShards;
+  /** The path of a shard's database. */
+  readonly fileOf: (name: ShardName) => string;
   readonly findings: Findings;
   /** DIR/scrub.json. */
   readonly path: string;
@@ -74,6 +79,8 @@ export class Scrubber {
   readonly #saves = new Serial();
   /** The first findings, by keyOf. */
   readonly #firstFindings = new Map<string, FirstFinding>();
+  /** The shards that were searched for pages without a checksum since the start, by keyOf. */
+  readonly #withSums = new Set<string>();
   #running: Promise<unknown> = Promise.resolve();
   #state: ScrubState;
 
@@ -93,7 +100,7 @@ export class Scrubber {
 
   start(): void {
     const rounds = this.#options.bytesPerSecond === 0 ? null : this.#repeat(() => this.#continueRound());
-    this.#running = Promise.all([rounds, this.#repeat(() => this.#recheck())]);
+    this.#running = Promise.all([rounds, this.#repeat(() => this.#recheck()), this.#repeat(() => this.#addSums())]);
   }
 
   async stop(): Promise<void> {
@@ -154,6 +161,35 @@ export class Scrubber {
     await this.#save();
     const { chunks, bytes, damagedChunks } = this.#state;
     logger.info({ chunks, bytes, damagedChunks, corruptNamespaces: findings.shards.length }, `scrubbed: ${subject} were read`);
+  }
+
+  async #addSums(): Promise<void> {
+    for (const name of this.#options.shards.list()) {
+      if (this.#isStopped) return;
+      if (this.#withSums.has(keyOf(name))) continue;
+      if (await this.#addSumsTo(name)) this.#withSums.add(keyOf(name));
+      await nextTurn();
+    }
+    await this.#sleep(IDLE_MS);
+  }
+
+  /** Returns false if the shard cannot be read now. The shard reads its pages itself, because a checkpoint may be writing them. */
+  async #addSumsTo(name: ShardName): Promise<boolean> {
+    // A low rate is meant for the weekly round, and would leave the pages unprotected for long.
+    const bytesPerSecond = Math.max(this.#bytesPerSecond, RATE_DEFAULT_BYTES);
+    for (const page of stepsWithoutSums(this.#options.fileOf(name))) {
+      const at: ScrubPosition = { table: "pages", after: page - 1 };
+      // A step makes no progress during a checkpoint.
+      for (let isDone = false; !isDone; ) {
+        const step = await this.#step(name, at);
+        if (step === null || this.#isStopped) return false;
+        // A repair or a new copy gives all pages a checksum.
+        if (step.corrupt.length > 0) return true;
+        await this.#sleep((1_000 * step.bytes) / bytesPerSecond);
+        isDone = !Bun.deepEquals(step.next, at);
+      }
+    }
+    return true;
   }
 
   /** @returns whether all of the shard was read, and is intact */

@@ -41,6 +41,7 @@ export class MaintenancePart {
     this.#scrubber = new Scrubber({
       tenants,
       shards: member.tenants.localShards(engine),
+      fileOf: ({ tenant, namespace }) => engine.fileOf(tenant, namespace),
       findings,
       path: directory.scrub,
       bytesPerSecond: options.scrubBytesPerSecond,
