@@ -2,7 +2,8 @@
 import { afterEach, expect, test } from "bun:test";
 import { Chance, howToRepeat, SEED } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
-import { FAULTS, Site } from "./site.ts";
+import { FAULTS } from "./faults.ts";
+import { Site } from "./site.ts";
 
 const JOBS = 16;
 const chance = new Chance(SEED);

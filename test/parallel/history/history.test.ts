@@ -3,7 +3,8 @@ import { afterEach, expect, test } from "bun:test";
 import { howToRepeat, OPERATIONS } from "../../random/settings.ts";
 import { allowWarnings, cleanUp } from "../../support/harness.ts";
 import { IS_LONG } from "../../support/long.ts";
-import { FAULTS, Site } from "./site.ts";
+import { FAULTS } from "./faults.ts";
+import { Site } from "./site.ts";
 
 /** Of each process. */
 const CALLS = Math.ceil(OPERATIONS / 100);

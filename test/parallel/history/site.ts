@@ -1,12 +1,9 @@
 /** A node, and mounts behind a slow network, on which ranks.py runs while faults strike. */
 import { join } from "node:path";
 import { Chance, SEED } from "../../random/settings.ts";
-import { until } from "../../support/deadline.ts";
 import { Dialog, runOk, TestMount, TestNode } from "../../support/harness.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
-
-export const FAULTS = ["node-restart", "node-kill", "mount-replace", "mount-kill"] as const;
-type Fault = (typeof FAULTS)[number];
+import { type Fault, strike } from "./faults.ts";
 
 interface Job {
   /** One of MIXES in ranks.py. */
@@ -54,7 +51,7 @@ export class Site {
       const victims = fault.startsWith("node") ? this.#mounts : [this.chance.pick(this.#mounts)];
       await ask("progress");
       await ask(`disturb ${victims.map((mount) => this.#mounts.indexOf(mount)).join(" ")}`);
-      await this.#strike(fault, victims[0]);
+      await strike(fault, this.#node, victims[0]);
       // Each of these needs the node.
       await Promise.all(victims.map(({ path }) => runOk("sh", ["-ec", 'sync "$(mktemp -p "$0")"', path])));
       for (const line of ["progress", "recovered", "progress"]) await ask(line);
@@ -69,13 +66,5 @@ export class Site {
             .slice(logStart)
             .match(/.*cut off.*/g) ?? []),
         ];
-  }
-
-  async #strike(fault: Fault, mount: TestMount): Promise<void> {
-    if (fault.startsWith("node")) return await this.#node.restart(fault === "node-kill" ? "SIGKILL" : "SIGTERM");
-    const { pid } = mount;
-    if (fault === "mount-kill") process.kill(pid, "SIGKILL");
-    else await runOk(this.#node.binary, ["mount", "--replace", mount.path]);
-    await until(() => ![pid, mount.supervisorPid].includes(mount.pid), "the mount's next process");
   }
 }
