@@ -1,0 +1,160 @@
+"""Runs the calls of one job in concurrent processes, and records their times and results. callers.ts describes the JSON.
+
+Each line of input is a job, and gets one line in response.
+"""
+
+import ctypes
+import errno
+import json
+import multiprocessing
+import os
+import stat
+import sys
+import time
+from multiprocessing.synchronize import Barrier
+
+AT_FDCWD = -100
+RENAME_FLAGS = {"rename": 0, "noreplace": 1, "exchange": 2}
+OPEN_FLAGS = {"open": os.O_RDONLY, "create": os.O_WRONLY | os.O_CREAT, "excl": os.O_WRONLY | os.O_CREAT | os.O_EXCL}
+# A later mtime is a reading of the clock, and no call's argument.
+SET_MTIME_MAX_S = 1_000_000
+TICK_MS = 10
+# A tick that is later than this shows that the machine did not run this process.
+LATE_MS = 50
+START = time.monotonic()
+libc = ctypes.CDLL(None, use_errno=True)
+context = multiprocessing.get_context("fork")
+
+
+def now_ms() -> float:
+    return 1000 * (time.monotonic() - START)
+
+
+def attributes(seen: os.stat_result) -> dict:
+    mtime = int(seen.st_mtime) if seen.st_mtime <= SET_MTIME_MAX_S else 0
+    is_directory = stat.S_ISDIR(seen.st_mode)
+    return {"attributes": {"isDirectory": is_directory, "mode": stat.S_IMODE(seen.st_mode), "links": seen.st_nlink, "mtime": mtime}}
+
+
+def build(root: str, tree: list[str], is_flushed: bool) -> None:
+    os.mkdir(root, 0)
+    for mode, path in enumerate(tree, 1):
+        if path.endswith("/"):
+            os.mkdir(f"{root}/{path}", mode)
+        else:
+            fd = os.open(f"{root}/{path}", OPEN_FLAGS["excl"], mode)
+            # The trash treats empty files differently.
+            os.write(fd, b"x" * (mode % 2))
+            os.close(fd)
+    if is_flushed:
+        fd = os.open(root, os.O_RDONLY)
+        os.fsync(fd)
+        os.close(fd)
+
+
+class Caller:
+    def __init__(self, roots: list[str], requests: list[dict]) -> None:
+        self.roots = roots
+        places = [(request["mount"], request.get(end, {})) for request in requests for end in ("at", "to")]
+        used = {(mount, place["descriptor"]) for mount, place in places if "descriptor" in place}
+        self.descriptors = {(mount, path): os.open(f"{roots[mount]}/{path}", os.O_DIRECTORY) for mount, path in sorted(used)}
+
+    def resolve(self, mount: int, place: dict) -> tuple[str | int, int | None]:
+        """A path and the descriptor that it starts from, or a descriptor alone."""
+        if "descriptor" not in place:
+            return os.path.normpath(f"{self.roots[mount]}/{place['path']}"), None
+        fd = self.descriptors[mount, place["descriptor"]]
+        return (place["path"], fd) if place["path"] else (fd, None)
+
+    def call(self, request: dict) -> dict:
+        kind, value = request["kind"], request.get("value", 0)
+        path, fd = self.resolve(request["mount"], request["at"])
+        to, to_fd = self.resolve(request["mount"], request.get("to", request["at"]))
+        if kind == "stat":
+            return attributes(os.stat(path, dir_fd=fd))
+        if kind == "list":
+            return self.listing(path, fd)
+        if kind in OPEN_FLAGS:
+            opened = os.open(path, OPEN_FLAGS[kind], value, dir_fd=fd)
+            try:
+                return {} if kind == "excl" else attributes(os.fstat(opened))
+            finally:
+                os.close(opened)
+        if kind in RENAME_FLAGS:
+            if libc.renameat2(fd or AT_FDCWD, path.encode(), to_fd or AT_FDCWD, to.encode(), RENAME_FLAGS[kind]) != 0:
+                raise OSError(ctypes.get_errno(), kind)
+            return {}
+        {
+            "mknod": lambda: os.mknod(path, stat.S_IFREG | value, dir_fd=fd),
+            "link": lambda: os.link(path, to, src_dir_fd=fd, dst_dir_fd=to_fd),
+            "unlink": lambda: os.unlink(path, dir_fd=fd),
+            "mkdir": lambda: os.mkdir(path, value, dir_fd=fd),
+            "rmdir": lambda: os.rmdir(path, dir_fd=fd),
+            "chmod": lambda: os.chmod(path, value, dir_fd=fd),
+            "utimens": lambda: os.utime(path, (value, value), dir_fd=fd),
+        }[kind]()
+        return {}
+
+    def listing(self, path: str | int, fd: int | None) -> dict:
+        # A descriptor is listed itself, and rewound afterwards.
+        opened = path if isinstance(path, int) else os.open(path, os.O_DIRECTORY, dir_fd=fd)
+        try:
+            with os.scandir(opened) as entries:
+                return {"names": sorted(entry.name + "/" * entry.is_dir(follow_symlinks=False) for entry in entries)}
+        finally:
+            if opened != path:
+                os.close(opened)
+
+
+def work(job: dict, process: int, barrier: Barrier, begun_ms: ctypes.Array, results: int) -> None:
+    if process == 0 and "setUp" in job:
+        build(job["roots"][job["setUp"]["mount"]], job["setUp"]["tree"], job["setUp"]["isFlushed"])
+    barrier.wait()
+    phases = job["processes"][process]
+    caller = Caller(job["roots"], [request for phase in phases for request in phase])
+    for phase in phases:
+        barrier.wait()
+        for request in phase:
+            begun_ms[process] = begin_ms = now_ms()
+            try:
+                result = caller.call(request)
+            except OSError as error:
+                result = {"error": errno.errorcode[error.errno]}
+            call = {"endMs": now_ms(), "beginMs": begin_ms, "process": process, **request, **result}
+            begun_ms[process] = 0
+            os.write(results, json.dumps(call).encode() + b"\n")
+
+
+def run(job: dict) -> dict:
+    count = len(job["processes"])
+    barrier, begun_ms = context.Barrier(count), context.RawArray("d", count)
+    source, sink = os.pipe()
+    os.set_blocking(source, False)
+    children = [context.Process(target=work, args=(job, process, barrier, begun_ms, sink)) for process in range(count)]
+    for child in children:
+        child.start()
+    output, pauses, silent_ms, is_over = b"", [], 0, False
+    with open(source, "rb") as results, open(sink, "wb"):
+        while not is_over and silent_ms < job["hangMs"]:
+            due_ms = now_ms() + TICK_MS
+            time.sleep(TICK_MS / 1000)
+            if now_ms() > due_ms + LATE_MS:
+                pauses.append([due_ms, now_ms()])
+            statuses = [child.exitcode for child in children]
+            is_over = None not in statuses or any(statuses)
+            more = results.read() or b""
+            output += more
+            silent_ms = 0 if more else silent_ms + TICK_MS
+    calls = [json.loads(line) for line in output.splitlines()]
+    for process, child in enumerate(children):
+        if begun_ms[process] > 0:
+            requests = [request for phase in job["processes"][process] for request in phase]
+            request = requests[sum(call["process"] == process for call in calls)]
+            calls.append({**request, "process": process, "beginMs": begun_ms[process], "endMs": now_ms(), "error": "still running"})
+        child.kill()
+    return {"calls": calls, "pauses": pauses, "isComplete": statuses == [0] * count}
+
+
+os.umask(0)
+for line in sys.stdin:
+    print(json.dumps(run(json.loads(line))), flush=True)

@@ -1,0 +1,19 @@
+/** The checker demands no more than a local filesystem gives. Under scripts/test, the temporary directory is on ext4. */
+import { afterAll, expect, test } from "bun:test";
+import { howToRepeat, SEED } from "../../random/settings.ts";
+import { IS_LONG } from "../../support/long.ts";
+import { cleanUp, tempDirectory } from "../../support/resources.ts";
+import { MOUNTS, PROFILES, type Profile } from "./profiles.ts";
+import { Rounds } from "./rounds.ts";
+
+const ROUNDS = IS_LONG ? 300 : 5;
+
+afterAll(cleanUp);
+console.log(howToRepeat("names/local"));
+
+test.each(Object.keys(PROFILES) as Profile[])("the calls of the profile %s have one order in a local directory", async (profile) => {
+  const rounds = new Rounds(Array(MOUNTS).fill(tempDirectory("names-")));
+  for (let index = 0; index < ROUNDS; index++) await rounds.judge(await rounds.play(profile, SEED, index));
+  expect(rounds.violations.join("\n\n")).toBe("");
+  expect(rounds.counts).toMatchObject({ rounds: ROUNDS, undecided: 0 });
+});

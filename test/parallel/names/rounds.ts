@@ -1,0 +1,87 @@
+/** Plays rounds in directories that show one filesystem, and judges each. */
+import { appendFileSync } from "node:fs";
+import { join } from "node:path";
+import { Chance } from "../../random/settings.ts";
+import { Callers, type Outcome } from "./callers.ts";
+import { show } from "./history.ts";
+import { checkOrder } from "./order.ts";
+import { MOUNTS, PROFILES, type Profile, type Round } from "./profiles.ts";
+import { durationMs, findStall } from "./stalls.ts";
+
+/** The default of entry_timeout. */
+const ENTRY_TIMEOUT_MS = 5_000;
+const CALL_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
+/** Longer than the 10 s after which the node cuts off a client, so that a report tells a stall from a hang. */
+const HANG_MS = 15_000;
+/** A fault may delay any call, but not for ever. */
+const HANG_IN_FAULT_MS = 90_000;
+/** The summary counts the rounds that have a call of this length. */
+const SLOW_MS = 1_000;
+/** This file gets all calls of each round that has no order. */
+const HISTORY_FILE = process.env.KISEKI_TEST_NAMES_HISTORIES;
+
+export interface Played {
+  readonly title: string;
+  readonly round: Round;
+  readonly roots: readonly string[];
+  readonly outcome: Outcome;
+}
+
+export class Rounds {
+  readonly violations: string[] = [];
+  /** `undecided` counts the rounds whose search for an order was given up. */
+  readonly counts = { rounds: 0, calls: 0, slow: 0, undecided: 0 };
+  /** No further round can be played. */
+  hasHung = false;
+  readonly #callers = new Callers();
+  readonly #paths: readonly string[];
+  readonly #hasTrash: boolean;
+
+  /** `paths` has a directory for each mount. */
+  constructor(paths: readonly string[], hasTrash = false) {
+    this.#paths = paths;
+    this.#hasTrash = hasTrash;
+  }
+
+  /** Makes a round's concurrent calls. The same arguments give the same calls. */
+  async play(profile: Profile, seed: number, index: number, isInFault = false): Promise<Played> {
+    const title = `${profile}, seed ${seed}, round ${index}`;
+    const chance = new Chance(Bun.hash.crc32(title));
+    const round = PROFILES[profile](chance);
+    const name = `round-${++this.counts.rounds}`;
+    const roots = this.#paths.map((path) => join(path, name));
+    // A mount that has not looked yet has no lease, and the tree's creator may still have its exclusive ones.
+    const coldPercent = chance.pick([0, 0, 50, 100]);
+    const processes = round.processes.map((calls, process) => [
+      process < MOUNTS && chance.below(100) >= coldPercent ? round.survey(process) : [],
+      calls,
+    ]);
+    const setUp = { mount: chance.below(MOUNTS), tree: round.tree, isFlushed: chance.below(2) === 0 };
+    const outcome = await this.#callers.run({ roots, setUp, processes, hangMs: isInFault ? HANG_IN_FAULT_MS : HANG_MS });
+    return { title, round, roots, outcome };
+  }
+
+  /** Looks at the round's tree from each mount, and judges all its calls. `disturbed` has the mounts that a fault struck during `play`. */
+  async judge({ title, round, roots, outcome }: Played, disturbed: readonly number[] = [], isInFault = false): Promise<void> {
+    const note = (violation: string | null): void => void (violation !== null && this.violations.push(`${title}: ${violation}`));
+    note(findStall(outcome, isInFault ? HANG_IN_FAULT_MS : CALL_MAX_MS));
+    this.hasHung ||= !outcome.isComplete;
+    if (this.hasHung) return;
+    const survey = await this.#callers.run({ roots, processes: roots.map((_, mount) => [round.survey(mount)]), hangMs: HANG_MS });
+    note(findStall(survey, CALL_MAX_MS));
+    this.hasHung = !survey.isComplete;
+    if (this.hasHung) return;
+    const startMs = outcome.calls[0].beginMs;
+    const calls = [...outcome.calls.map((call) => ({ ...call, isDisturbed: disturbed.includes(call.mount) })), ...survey.calls].map(
+      (call) => ({ ...call, beginMs: call.beginMs - startMs, endMs: call.endMs - startMs }),
+    );
+    const verdict = checkOrder({ tree: round.tree, calls, hasTrash: this.#hasTrash });
+    if (verdict.is !== "ordered" && HISTORY_FILE !== undefined)
+      appendFileSync(HISTORY_FILE, `${[title, ...calls.toSorted((a, b) => a.beginMs - b.beginMs).map(show)].join("\n")}\n`);
+    if (verdict.is === "violation") note(verdict.report);
+    if (verdict.is === "undecided") console.log(`${title}: the search was given up; so far, ${verdict.report}`);
+    this.counts.calls += calls.length;
+    this.counts.undecided += Number(verdict.is === "undecided");
+    this.counts.slow += Number(outcome.calls.some((call) => durationMs(call, outcome.pauses) > SLOW_MS));
+  }
+}
