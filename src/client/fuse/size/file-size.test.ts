@@ -1,6 +1,7 @@
 /** Orders of the kernel's threads that a real mount meets once in thousands of truncates. test/consistency/size_races.py runs the races. */
 import { expect, jest, spyOn, test } from "bun:test";
 import { SizeBounds } from "#client/fs/posix/size-bounds.ts";
+import { UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import * as threads from "#common/process/system/thread-status.ts";
 import { FileSize } from "./file-size.ts";
 
@@ -129,19 +130,18 @@ test("a READ repeats a lowering that the kernel has ignored", async () => {
 });
 
 test.each([
-  ["one page fails if the writer is seen to wait", "D", 4096, "EINTR"],
-  ["one page gets its short reply if the writer cannot be seen", null, 4096, { pieces: [] }],
-  ["several pages fails", null, 16_384, "EINTR"],
-])("a READ of %s, when it blocks a write past the page cache, whose size is lowered again", async (_, state, size, reply) => {
-  using _status = spyOn(threads, "threadStatus").mockReturnValue(state === null ? null : () => [state]);
-  using clock = spyOn(performance, "now");
-  if (state !== null) clock.mockReturnValue(1);
-  const { file, shown, kernel } = followedLog();
+  ["one page", "is seen to wait", 4096, WRITER],
+  ["one page", "is in another pid namespace", 4096, UNSEEN_PID],
+  ["several pages", "is in another pid namespace", 16_384, UNSEEN_PID],
+])("[DIFF-11] read-ahead of %s fails if it blocks an appender that %s, and the kernel's next READ succeeds", async (_, _how, size, pid) => {
+  using _status = spyOn(threads, "threadStatus").mockImplementation((asked) => (asked === WRITER ? () => ["D"] : null));
+  const { file, shown, kernel, readEmpty } = followedLog();
   const nothing = () => ({ pieces: [] });
   shown.size = 0;
-  await file.beforeWriteReply(WRITER, 200, 100);
-  expect(await file.resultFor(0, size, nothing(), nothing).catch(({ code }) => code)).toEqual(reply);
+  await file.beforeWriteReply(pid, 200, 100);
+  await expect(file.resultFor(0, size, nothing(), nothing)).rejects.toThrow("EINTR");
   expect(kernel.size).toBe(0);
+  expect(await readEmpty()).toEqual(nothing());
   // The writer has got its page.
   kernel.size = 200;
   await file.align();
@@ -152,7 +152,7 @@ test("a lowering does not go above a cut that still waits for a page, whose zero
   const { file, shown, kernel, readEmpty, unlockPage } = logWithLockedPage();
   shown.size = 20;
   await file.beforeWriteReply(WRITER, 200, 100);
-  await readEmpty();
+  await expect(readEmpty()).rejects.toThrow("EINTR");
   expect(kernel.size).toBe(20);
   // The writer has got its page, and its next append has landed.
   [kernel.size, shown.size] = [200, 40];
