@@ -57,7 +57,10 @@ export function wasProtected(inode: InodeIntent, stored: StoredInode): boolean {
 export function hasOurContent(inode: InodeIntent, { attributes }: StoredInode): boolean {
   const ours = inode.attributes;
   return (
-    inode.changesContent && ours !== null && isOnlyRelocated(ours.generation, attributes.generation) && !differ(ours, attributes, CTIME)
+    inode.changesContent &&
+    ours !== null &&
+    isOnlyRelocated(ours.generation, attributes.generation) &&
+    !differ(ours, attributes, ["size", ...CTIME])
   );
 }
 

@@ -21,7 +21,16 @@ import {
 import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
 import { loadRegionList, loadRegions } from "../read/regions.ts";
 import type { StoredMap, StoredSource } from "../records/composition.ts";
-import { generationsBelow, type InodeAttributes, NO_REGIONS, nextGeneration, withGenerations } from "../records/inode-record.ts";
+import {
+  cutGeneration,
+  generationsBelow,
+  grownGeneration,
+  type InodeAttributes,
+  NO_REGIONS,
+  nextGeneration,
+  relocatedGeneration,
+  withGenerations,
+} from "../records/inode-record.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
 import { applyPending } from "../records/pending-attributes.ts";
 import type { PlainPut } from "../shard/change.ts";
@@ -72,7 +81,8 @@ export async function truncate(
     done.mode = modeAfterWrite(done, caller);
     if (change.mtime !== undefined && change.mtime !== "now") [done.mtimeSec, done.mtimeNsec] = [change.mtime.sec, change.mtime.nsec];
     done.size = size;
-    done.generation = nextGeneration(done.generation);
+    // A truncate to 0 starts the file over, even if all of its bytes are still buffered elsewhere.
+    done.generation = size > 0 && size >= attributes.size ? grownGeneration(done.generation) : cutGeneration(done.generation);
     isUncontended = attributes.generation === stored.generation;
     if (isUncontended) namespace.journal?.based(inode.number, done);
     return done;
@@ -151,6 +161,7 @@ async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, fi
       }
     }
     const puts: PlainPut[] = [];
+    const generation = nextGeneration(inode.stored.generation);
     const attributes = await finish(inode.stored);
     attributes.regionGenerations = generationsBelow(attributes.regionGenerations, firstGone);
     if (within > 0) {
@@ -161,8 +172,8 @@ async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, fi
       allocated -= before.coveredBytes - cut.coveredBytes;
       if (before.isEmpty) cut = null;
       else {
-        puts.push(regionPut(inode, lastRegion, cut, attributes.generation));
-        attributes.regionGenerations = withGenerations(attributes.regionGenerations, [lastRegion], attributes.generation);
+        puts.push(regionPut(inode, lastRegion, cut, generation));
+        attributes.regionGenerations = withGenerations(attributes.regionGenerations, [lastRegion], generation);
       }
     }
     return { attributes: { ...attributes, allocated }, puts, deletes, applied, ...outcome };
@@ -215,7 +226,7 @@ async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inod
   await changeInode(namespace, inode, () => {
     const attributes = modifiedBy(caller, inode);
     followsKernel = inode.inKernel.pages.areCurrent;
-    if (size > attributes.size) [attributes.size, attributes.generation] = [size, nextGeneration(attributes.generation)];
+    if (size > attributes.size) [attributes.size, attributes.generation] = [size, relocatedGeneration(attributes.generation)];
     return { attributes, request: caller.request ?? 0 };
   });
   if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
@@ -297,9 +308,9 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
       else puts.push(regionPut(inode, region, after, generation));
       regionGenerations = withGenerations(regionGenerations, [region], after.isEmpty ? 0 : generation);
     }
-    const attributes = modifiedBy(caller, inode);
+    const attributes = { ...modifiedBy(caller, inode), generation: cutGeneration(inode.stored.generation), regionGenerations, allocated };
     const applied = (): void => inode.content.replaceStored(changed);
-    return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes, applied };
+    return { attributes, puts, deletes, applied };
   });
   // The kernel drops the pages of the range itself.
   if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();

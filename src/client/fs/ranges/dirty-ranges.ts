@@ -8,7 +8,7 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import { distance, offsetInRegion, REGION_BYTES } from "../posix/offsets.ts";
 import { loadRegionList } from "../read/regions.ts";
 import { ExtentMap } from "../records/extent-map.ts";
-import { isOnlyRelocated, REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
+import { isOnlyGrown, isOnlyRelocated, REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
 import { setsAttributes } from "../records/pending-attributes.ts";
 import type { WriteBase } from "../records/write-base.ts";
 
@@ -49,17 +49,17 @@ function overwrites(inode: Inode): { region: number; start: number; end: number 
 
 /**
  * Whether a buffered write lies on stored bytes of a region that has changed since `base`, or the file was cut since. Records do not say
- * when each byte was written, so this can be a false alarm. It misses a hole if later writes have made up for the cut.
+ * when each byte was written, so this can be a false alarm. It misses a cut that later writes or extensions have made up for.
  */
 export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
   const { size, allocated, generation, regionGenerations } = inode.stored;
-  // A write leaves its generation in a region. A truncate or a hole may leave no other trace.
-  const wasWrittenLast =
-    isOnlyRelocated(maxOf([base.generation, ...regionGenerations]), generation) || size > REGIONS_TRACKED_MAX * REGION_BYTES;
-  const wasCut = size < base.size || allocated < base.allocated || (generation > base.generation && !wasWrittenLast);
+  // A write leaves its generation in a region. A truncate or a hole may leave no other trace than the steps of the generation since then.
+  const written = size > REGIONS_TRACKED_MAX * REGION_BYTES ? generation : maxOf([base.generation, ...regionGenerations]);
+  const wasResized = generation > base.generation && !isOnlyRelocated(written, generation);
+  const wasCut = size < base.size || allocated < base.allocated || (wasResized && !isOnlyGrown(written, generation));
   const generations = new Map(regionGenerations.entries());
   for (const { region, start, end } of overwrites(inode)) {
-    if (wasCut) return true;
+    if (wasCut || (wasResized && offsetInRegion(region, end) > size)) return true;
     // Beyond the regions that the attributes track, only the record has its generation.
     if (region >= REGIONS_TRACKED_MAX && !generations.has(region))
       for (const record of await namespace.shard.regions(inode, [region])) generations.set(region, record.generation);

@@ -225,13 +225,24 @@ const randomStep = new Uint16Array(1);
 /** Half of the 6-byte range, reached after 2^32 changes of one file. */
 const GENERATION_SPREAD_END = 2 ** 47;
 
+/** The largest step of nextGeneration. */
+const STEP_MAX = 2 ** 16;
+
+/**
+ * A file's generation after a truncate that has shortened it, or after a hole. It exceeds every result of nextGeneration, which the
+ * rewritten regions get, so that a late write does not take the cut for a write.
+ */
+export function cutGeneration(generation: number): number {
+  return nextGeneration(generation + (generation < GENERATION_SPREAD_END ? STEP_MAX : 1));
+}
+
 /** Larger than two steps of nextGeneration, so that the steps of other changes almost never add up to a multiple of it. */
 const RELOCATION_STEP = 2 ** 17 + 1;
 
 /**
  * A file's generation after compaction or key rotation has moved its bytes to other chunks. It is new, so that mounts drop their cached
  * extents. The regions keep theirs, which tell a late write when each was last written. Both records of a region have the same content, so
- * either may pass for the other.
+ * either may pass for the other. An extension by fallocate takes this step too, because it touches no byte either.
  */
 export function relocatedGeneration(generation: number): number {
   return generation + (generation < GENERATION_SPREAD_END ? RELOCATION_STEP : 1);
@@ -240,6 +251,19 @@ export function relocatedGeneration(generation: number): number {
 /** Whether only relocations, if anything, have led from a file's generation `earlier` to `later`. */
 export function isOnlyRelocated(earlier: number, later: number): boolean {
   return later >= earlier && (later - earlier) % RELOCATION_STEP === 0;
+}
+
+/**
+ * A file's generation after a truncate that has removed no stored byte. It changes no record, so the step need not be random. It differs
+ * from a relocation's, because the truncate cuts off another mount's buffered writes beyond the new size.
+ */
+export function grownGeneration(generation: number): number {
+  return relocatedGeneration(generation) + 1;
+}
+
+/** Whether only the steps of relocatedGeneration and grownGeneration, if any, have led from a file's generation `earlier` to `later`. */
+export function isOnlyGrown(earlier: number, later: number): boolean {
+  return later >= earlier && (later - earlier) % RELOCATION_STEP <= (later - earlier) / RELOCATION_STEP;
 }
 
 /** The generations when the records of these regions are written with `generation` (0: deleted). */

@@ -1,0 +1,56 @@
+/** Which changes of a file's shape make a paused mount's buffered write conflict (docs/use/CONFLICTS.md). */
+import { expect, test } from "bun:test";
+import { declareFault, TestMount } from "../support/harness.ts";
+import { PosixLab, py } from "../support/posix/posix.ts";
+
+const lab = new PosixLab();
+
+test("[SHARE-14] a frozen mount's late write survives changes of the size and holes that do not touch it", async () => {
+  declareFault();
+  const paused = await TestMount.mount(lab.node);
+  const snippet = py`
+    import ctypes, signal
+    rw = lambda path: os.open(path, os.O_RDWR | os.O_CREAT)
+    BLOCK, PUNCH, ZERO = 65536, 3, 16
+    def allocate(mode, block):
+        def call(file): assert ctypes.CDLL(None).fallocate(file, mode, ctypes.c_long(block * BLOCK), ctypes.c_long(BLOCK)) == 0
+        return call
+    resize = lambda blocks: lambda file: os.ftruncate(file, int(blocks * BLOCK))
+    # The calls before the late write, which is in block 2; those before the pause; and those during it.
+    cases = {
+        "allocated before": ([], [allocate(0, 4)], []),
+        "allocated below": ([], [], [allocate(0, 1)]),
+        "grown and allocated": ([resize(3)], [resize(4)], [resize(4), allocate(0, 4), resize(6)]),
+        "shortened before": ([resize(8)], [resize(4)], []),
+        "punched before": ([], [allocate(PUNCH, 0)], []),
+        "zeroed before": ([], [allocate(ZERO, 4)], []),
+        "cut": ([], [], [resize(2.5)]),
+        "emptied and grown": ([], [], [resize(0), resize(4)]),
+        "shortened and allocated": ([resize(4)], [], [resize(1), allocate(0, 4)]),
+        "punched and grown": ([resize(3)], [], [allocate(PUNCH, 2), resize(4)]),
+    }
+    files = {name: (rw(name), rw(f"${paused.path}/{name}")) for name in cases}
+    for name, (other, late) in files.items():
+        os.pwrite(other, b"o" * BLOCK, 0); os.fsync(other)
+        for call in cases[name][0]: call(other)
+        os.pwrite(late, b"l" * BLOCK, 2 * BLOCK)
+        for call in cases[name][1]: call(other)
+    os.kill(${paused.pid}, signal.SIGSTOP)
+    try:
+        for name, (other, _) in files.items():
+            os.fstat(other)
+            for call in cases[name][2]: call(other)
+    finally:
+        os.kill(${paused.pid}, signal.SIGCONT)
+    for name, (other, late) in files.items():
+        try: os.fsync(late); outcome = "synced"
+        except OSError as error: outcome = error.strerror
+        show(name, f"{outcome}, {os.pread(other, BLOCK, 2 * BLOCK).count(b'l')}")
+  `;
+  const kept = ["allocated before", "allocated below", "grown and allocated", "shortened before", "punched before", "zeroed before"];
+  const refused = ["cut", "emptied and grown", "shortened and allocated", "punched and grown"];
+  expect(await lab.python(lab.mount.path, snippet)).toEqual([
+    ...kept.map((name) => `${name}: synced, 65536`),
+    ...refused.map((name) => `${name}: Input/output error, 0`),
+  ]);
+});
