@@ -5,9 +5,9 @@
  * This file decides when. A file is examined soon after its last close, and while it is open whenever many bytes have died. A file in which
  * none have died is never examined, and one that other mounts are writing as rarely as its bound allows.
  *
- *   file-compaction.ts                    the steps for one file
+ *   file-compaction.ts, file-copier.ts    the steps for one file
  *   survey.ts, selection.ts               the live bytes of each chunk, and the chunks that are worth a copy
- *   scattered.ts                          the bytes that `kiseki compact` also puts in file order
+ *   scattered.ts, ordering.ts             the bytes that `kiseki compact` also puts in file order
  *   copy-pieces.ts                        the new chunks
  *   relocation.ts, commit-relocation.ts   the new records
  */
@@ -19,7 +19,8 @@ import type { NamespaceCache } from "../../inodes/namespace.ts";
 import { FsError } from "../../posix/errno.ts";
 import { FileType } from "../../records/inode-record.ts";
 import { SPARE_POLL_MS, SpareLoans } from "../../space/spare-loans.ts";
-import { type CompactionResult, type CompactionTools, FileCompaction } from "./file-compaction.ts";
+import { type CompactionResult, FileCompaction } from "./file-compaction.ts";
+import type { CompactionTools } from "./file-copier.ts";
 import { sparseChunks } from "./selection.ts";
 import { surveyCached } from "./survey.ts";
 
