@@ -44,3 +44,36 @@ test("[BUFFER-9] fsync of a directory flushes the files that have a name below i
   expect([...files.keys()].filter((_, i) => after[i] === before[i])).toEqual(["outside"]);
   await Promise.all([mount.end(), other.end()]);
 });
+
+test("[BUFFER-9] fsync of a directory leaves another job's file alone, whatever has become of the leases on its path", async () => {
+  const [mount, other] = await TestFilesystem.pair(node);
+  const { fs } = mount;
+  const mkdir = async (parent: number, name: string): Promise<number> => (await fs.mkdir(caller(), parent, name, 0o755)).ino;
+  const scratch = await mkdir(ROOT, "scratch");
+  const [job, elsewhere] = [await mkdir(scratch, "job"), await mkdir(scratch, "elsewhere")];
+  const deep = await mkdir(job, "deep");
+  const file = await mount.put(elsewhere, "state", "");
+  const { handle } = await fs.open(caller(), file, OpenFlag.O_WRONLY);
+  await other.fs.lookup(ROOT, "scratch");
+  for (const name of ["job", "elsewhere"]) await other.fs.lookup(scratch, name);
+  await other.fs.lookup(job, "deep");
+  const { shard } = (await node.node.tenant(mount.tenant)).namespace("default");
+  const isFlushedAfter = async (change: () => Promise<unknown>): Promise<boolean> => {
+    await change();
+    await Promise.all([other.fs.syncAll(), fs.syncAll()]);
+    await fs.write(caller(), file, handle, 0, Buffer.from("last"), false);
+    const before = (await shard.inode(file, 0)).attr?.version;
+    await fs.fsyncdir(job);
+    return (await shard.inode(file, 0)).attr?.version !== before;
+  };
+
+  expect(await isFlushedAfter(() => other.put(scratch, "third", "x"))).toBeFalse();
+  expect(await isFlushedAfter(() => other.put(elsewhere, "sibling", "x"))).toBeFalse();
+  expect(await isFlushedAfter(() => other.fs.rename(caller(), scratch, "elsewhere", ROOT, "moved", 0))).toBeFalse();
+  expect(await isFlushedAfter(() => other.fs.rename(caller(), elsewhere, "state", scratch, "rotated", 0))).toBeFalse();
+  expect(await isFlushedAfter(() => fs.link(caller(), file, elsewhere, "link"))).toBeFalse();
+  expect(await isFlushedAfter(() => other.fs.rename(caller(), scratch, "rotated", deep, "rotated", 0))).toBeTrue();
+  expect(await isFlushedAfter(() => other.fs.unlink(caller(), deep, "rotated"))).toBeFalse();
+  expect(await isFlushedAfter(() => other.fs.rename(caller(), ROOT, "moved", deep, "moved", 0))).toBeTrue();
+  await Promise.all([mount.end(), other.end()]);
+});
