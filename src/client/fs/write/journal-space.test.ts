@@ -13,10 +13,14 @@ function fill(journalMib: number, writeBytes: number, isSequential = true): { fl
   let written = 0;
   let flushedAt = -1;
   const file = Object.create(Inode.prototype, { size: { get: () => LARGE_FILE_BYTES + (isSequential ? written : LARGE_FILE_BYTES) } });
-  const space = new JournalSpace(journal, { sendAhead() {} }, () => {
-    flushedAt = written;
-    return new Promise(() => {});
-  });
+  const space = new JournalSpace(
+    journal,
+    () => {},
+    () => {
+      flushedAt = written;
+      return new Promise(() => {});
+    },
+  );
   const write = { number: 2, data: new Uint8Array(writeBytes), isAppended: false, request: 0, time: { sec: 0, nsec: 0 }, mode: null };
   for (; space.admits(file, LARGE_FILE_BYTES + written, writeBytes); written += writeBytes)
     entries.wrote(file, { ...write, offset: LARGE_FILE_BYTES + written });
@@ -40,16 +44,18 @@ test("all files are flushed together; a full journal starts their newer uploads,
   const journal = new CrashJournal(new Uint8Array(journalBytes(64 * MIB)));
   const entries = journal.of("default");
   const ranks = [0, 1, 2, 3];
-  const files = ranks.map((rank) =>
-    Object.create(Inode.prototype, { isLocked: { value: false }, content: { value: { active: { segments: rank } } } }),
-  );
+  const files = ranks.map((rank) => Object.create(Inode.prototype, { isLocked: { value: false }, content: { value: { active: rank } } }));
   const [flushed, sentAhead, response] = [[], [], Promise.withResolvers()];
-  const space = new JournalSpace(journal, { sendAhead: (rank) => sentAhead.push(rank) }, async (file) => {
-    const below = entries.position;
-    flushed.push(files.indexOf(file));
-    await response.promise;
-    entries.stored(file, below, false);
-  });
+  const space = new JournalSpace(
+    journal,
+    (rank) => sentAhead.push(rank),
+    async (file) => {
+      const below = entries.position;
+      flushed.push(files.indexOf(file));
+      await response.promise;
+      entries.stored(file, below, false);
+    },
+  );
   const write = { number: 2, offset: 0, data: new Uint8Array(MIB), isAppended: false, request: 0, time: { sec: 0, nsec: 0 }, mode: null };
   for (let i = 0; space.admits(files[i % 4], 0, MIB); i++) entries.wrote(files[i % 4], write);
   expect([flushed, sentAhead]).toEqual([ranks, []]);

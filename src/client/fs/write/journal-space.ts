@@ -3,13 +3,12 @@
  * the journal is full. If the writers fill the other half meanwhile, its uploads start too, and all of the journal is in flight.
  */
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
-import { STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
+import { type DirtyLayer, STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
 import { Inode } from "../inodes/inode.ts";
 import type { CrashJournal } from "../journal/journal.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { Batch } from "../shard/batch.ts";
 import { flushEach } from "./flush-queue.ts";
-import type { SegmentUploads } from "./segment-uploads.ts";
 
 /** The poll interval while a delta in flight, rather than a file or batch, holds the journal's head. */
 const REST_MS = 1;
@@ -26,18 +25,21 @@ const STREAM_STEP_PART = 1 / 4;
 /** Two flushes and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
 const STREAM_WAITS_MAX = 4;
 
+/** Starts the uploads of a layer whose flush waits for the one before it. */
+type SendAhead = (layer: Readonly<DirtyLayer>) => void;
+
 export class JournalSpace {
   readonly #journal: CrashJournal | null;
-  readonly #uploads: Pick<SegmentUploads, "sendAhead">;
+  readonly #sendAhead: SendAhead;
   readonly #flush: (inode: Inode) => Promise<void> | null;
   #relief: Promise<void> | null = null;
   /** Bytes that were written during the running relief are being uploaded already. */
   #hasSentAhead = false;
 
   /** A null `journal` always has space. `flush` returns null for a clean inode. */
-  constructor(journal: CrashJournal | null, uploads: Pick<SegmentUploads, "sendAhead">, flush: (inode: Inode) => Promise<void> | null) {
+  constructor(journal: CrashJournal | null, sendAhead: SendAhead, flush: (inode: Inode) => Promise<void> | null) {
     this.#journal = journal;
-    this.#uploads = uploads;
+    this.#sendAhead = sendAhead;
     this.#flush = flush;
   }
 
@@ -70,7 +72,7 @@ export class JournalSpace {
   #stall(): Promise<void> {
     if (this.#relief !== null && !this.#hasSentAhead) {
       this.#hasSentAhead = true;
-      for (const { content } of this.#files) this.#uploads.sendAhead(content.active.segments);
+      for (const { content } of this.#files) this.#sendAhead(content.active);
     }
     return this.#relieve();
   }
