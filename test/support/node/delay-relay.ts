@@ -1,11 +1,16 @@
-/** A slow network in front of a single node: a TCP relay on the loopback interface that delays and counts all bytes. */
+/** A slow network in front of one server: a TCP relay on the loopback interface that delays and counts all bytes. */
 import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
 import { requireAddress } from "#common/protocol/address.ts";
 import { onCleanUp } from "../resources.ts";
 
+/** A limited rate is carried in steps. */
+const STEPS_PER_SECOND = 20;
+
 export class DelayRelay {
   /** It may change at any time. */
   roundTripMs = 0;
+  /** The rate of each connection in each direction. It may change at any time. */
+  bytesPerSecond = Number.POSITIVE_INFINITY;
   /** In both directions. */
   carriedBytes = 0;
   readonly #server = createServer({ noDelay: true, allowHalfOpen: true });
@@ -36,11 +41,20 @@ export class DelayRelay {
     this.#sockets.add(from.setNoDelay());
     from.on("data", (bytes: Buffer) => {
       this.carriedBytes += bytes.length;
-      inOrder(() => to.writable && to.write(bytes));
+      inOrder(() => this.#write(to, bytes));
     });
     from.on("end", () => inOrder(() => to.end()));
     from.on("error", () => inOrder(() => to.destroy()));
     from.on("close", () => this.#sockets.delete(from));
+  }
+
+  async #write(to: Socket, bytes: Buffer): Promise<void> {
+    const stepBytes = Math.ceil(this.bytesPerSecond / STEPS_PER_SECOND);
+    for (let at = 0; at < bytes.length && to.writable; at += stepBytes) {
+      const step = bytes.subarray(at, at + stepBytes);
+      if (Number.isFinite(stepBytes)) await Bun.sleep((1_000 * step.length) / this.bytesPerSecond);
+      if (to.writable) to.write(step);
+    }
   }
 
   #close(): void {

@@ -27,6 +27,7 @@ import {
   GrpcError,
   INVALID_ARGUMENT,
   isAccessDenied,
+  isCompacted,
   isPermanent,
   isStaleToken,
   NOT_FOUND,
@@ -53,6 +54,13 @@ export interface EtcdSettings {
   readonly tls?: EtcdTls;
   /** The login for etcd's access control. Without it, etcd takes the user from the client certificate. */
   readonly login?: { readonly user: string; readonly password: string } | undefined;
+}
+
+interface ListOptions {
+  readonly end: string;
+  readonly keysOnly: boolean;
+  readonly since: number;
+  readonly isLog: boolean;
 }
 
 /** After this timeout the client moves to the next member. */
@@ -87,6 +95,11 @@ function statusFrom(response: Promise<Uint8Array>): Promise<EtcdStatus> {
 export class EtcdClient {
   readonly #settings: EtcdSettings;
   #connection: GrpcChannel | null = null;
+  /** The member of #connection. */
+  #url = "";
+  /** Carries the values of logs while any is being listed. On a slow link, the lease's keep-alives could not wait behind them. */
+  #logConnection: GrpcChannel | null = null;
+  #logListings = 0;
   #next: number;
   #closed = false;
   /** The authentication token. It is null if the client has to authenticate, and "" if etcd needs no token. */
@@ -106,9 +119,16 @@ export class EtcdClient {
     if (this.#closed) throw new GrpcError(UNAVAILABLE, "the client is closed");
     if (this.#connection?.closed === false) return this.#connection;
     const { endpoints, tls } = this.#settings;
-    const url = endpoints[this.#next++ % endpoints.length] as string;
-    this.#connection = etcdNetwork.connect(url, tls);
+    this.#url = endpoints[this.#next++ % endpoints.length] as string;
+    this.#connection = etcdNetwork.connect(this.#url, tls);
     return this.#connection;
+  }
+
+  #connectForLogs(): GrpcChannel {
+    // The main connection chooses the member.
+    this.#connect();
+    if (this.#logConnection?.closed !== false) this.#logConnection = etcdNetwork.connect(this.#url, this.#settings.tls);
+    return this.#logConnection;
   }
 
   /** Concurrent calls to one member share an attempt, which costs it a bcrypt hash. @throws GrpcError */
@@ -155,8 +175,7 @@ export class EtcdClient {
   }
 
   /** One attempt. After a failure the next call uses another member. @throws GrpcError, although the call may have been applied */
-  async #call(path: string, request: Uint8Array, timeoutMs = CALL_TIMEOUT_MS): Promise<Uint8Array> {
-    const connection = this.#connect();
+  async #call(path: string, request: Uint8Array, timeoutMs = CALL_TIMEOUT_MS, connection = this.#connect()): Promise<Uint8Array> {
     try {
       return await this.#send(connection, path, request, timeoutMs);
     } catch (error) {
@@ -176,10 +195,10 @@ export class EtcdClient {
   }
 
   /** Like #call, for idempotent calls: tries every member twice. */
-  async #retry(path: string, request: Uint8Array): Promise<Uint8Array> {
+  async #retry(path: string, request: Uint8Array, connect = (): GrpcChannel => this.#connect()): Promise<Uint8Array> {
     for (let left = 2 * this.#settings.endpoints.length; ; left--) {
       try {
-        return await this.#call(path, request);
+        return await this.#call(path, request, CALL_TIMEOUT_MS, connect());
       } catch (error) {
         if (left <= 1 || this.#closed || isPermanent(error)) throw error;
         await Bun.sleep(RETRY_PAUSE_MS);
@@ -196,34 +215,64 @@ export class EtcdClient {
     return decodeRange(await this.#retry(RANGE, encodeRange(key, end, options)));
   }
 
+  /** Like #range, but it reads the present revision if etcd has discarded the requested one. */
+  async #rangeOfLog(key: string, end: string, options: RangeOptions): Promise<RangePage> {
+    const connect = (): GrpcChannel => (options.keysOnly === true ? this.#connect() : this.#connectForLogs());
+    try {
+      return decodeRange(await this.#retry(RANGE, encodeRange(key, end, options), connect));
+    } catch (error) {
+      if (!isCompacted(error)) throw error;
+      return decodeRange(await this.#retry(RANGE, encodeRange(key, end, { ...options, revision: 0 }), connect));
+    }
+  }
+
   async get(key: string): Promise<KeyValue | null> {
     return (await this.#range(key, undefined, { limit: 1 })).values[0] ?? null;
   }
 
-  /** All keys under the prefix and before `end`, at one revision. `since` selects keys written at or after that revision. */
+  /**
+   * All keys under the prefix and before `end`, at one revision. `since` selects keys written at or after that revision.
+   * With `isLog`, the listing may outlast etcd's history. It then lacks the keys that were deleted or written again meanwhile.
+   */
   async list(
     prefix: string,
-    { end = endOfPrefix(prefix), keysOnly = false, since = 0 } = {},
+    { end = endOfPrefix(prefix), keysOnly = false, since = 0, isLog = false } = {},
   ): Promise<{ revision: number; values: KeyValue[] }> {
-    const isFiltered = since > 1;
-    let page = await this.#range(prefix, end, { limit: PAGE_KEYS, keysOnly: keysOnly || isFiltered });
+    if (isLog) this.#logListings++;
+    try {
+      return await this.#list(prefix, { end, keysOnly, since, isLog });
+    } finally {
+      // A firewall may silently drop an idle connection, and the next failover would then wait for a timeout.
+      if (isLog && --this.#logListings === 0) this.#logConnection?.close();
+    }
+  }
+
+  async #list(prefix: string, { end, keysOnly, since, isLog }: ListOptions): Promise<{ revision: number; values: KeyValue[] }> {
+    const range = isLog ? this.#rangeOfLog.bind(this) : this.#range.bind(this);
+    const hasKeysFirst = since > 1 || isLog;
+    let page = await range(prefix, end, { limit: PAGE_KEYS, keysOnly: keysOnly || hasKeysFirst });
     const { revision } = page;
     const values: KeyValue[] = [];
     const keep = (found: readonly KeyValue[]): void => {
-      for (const value of found) values.push({ ...value, value: value.value.slice() });
+      for (const value of found) if (value.modRevision <= revision) values.push({ ...value, value: value.value.slice() });
     };
     const limit = Math.max(PAGE_KEYS, Math.ceil(page.count / INDEX_PASSES));
     // Keys come in large pages, and their values from ranges that are closed at both ends.
-    for (let isComplete = keysOnly || !isFiltered; ; isComplete = keysOnly) {
-      const wanted = page.values.filter(({ modRevision }) => modRevision >= since);
+    for (let isComplete = keysOnly || !hasKeysFirst; ; isComplete = keysOnly) {
+      const wanted = page.values.filter(({ modRevision }) => modRevision >= since && modRevision <= revision);
       if (isComplete) keep(wanted);
       for (let at = 0; !isComplete && at < wanted.length; at += PAGE_KEYS) {
         const part = wanted.slice(at, at + PAGE_KEYS);
-        keep((await this.#range(part[0]?.key ?? "", `${part.at(-1)?.key}\0`, { limit: PAGE_KEYS, revision, since })).values);
+        // There is a second page only if a log has grown, and is read at a later revision.
+        for (let from = part[0]?.key; from !== undefined; ) {
+          const found = await range(from, `${part.at(-1)?.key}\0`, { limit: PAGE_KEYS, revision, since });
+          keep(found.values);
+          from = found.more ? `${found.values.at(-1)?.key}\0` : undefined;
+        }
       }
       const last = page.values.at(-1);
       if (!page.more || last === undefined) return { revision, values };
-      page = await this.#range(`${last.key}\0`, end, { limit, revision, keysOnly: true });
+      page = await range(`${last.key}\0`, end, { limit, revision, keysOnly: true });
     }
   }
 
@@ -288,7 +337,7 @@ export class EtcdClient {
         physical ? DEFRAGMENT_TIMEOUT_MS : CALL_TIMEOUT_MS,
       );
     } catch (error) {
-      if (!(error instanceof GrpcError && error.message.includes("has been compacted"))) throw error;
+      if (!isCompacted(error)) throw error;
     }
   }
 
@@ -353,5 +402,6 @@ export class EtcdClient {
   close(): void {
     this.#closed = true;
     this.#connection?.close();
+    this.#logConnection?.close();
   }
 }

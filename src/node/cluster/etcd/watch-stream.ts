@@ -16,6 +16,8 @@ export class WatchStream {
   #send: ((message: Uint8Array) => void) | null = null;
   #next = 1;
   #missedResponses = 0;
+  /** The connection's progress at the last tick. */
+  #progress = 0;
   /** The revision that the member must report to count as responsive. */
   #awaited = 0;
   readonly #ended = Promise.withResolvers<void>();
@@ -25,6 +27,9 @@ export class WatchStream {
     this.#token = token;
     this.#connection = connection;
     this.#timer = setInterval(() => {
+      // On a slow link, the response to a request for progress comes after the whole backlog.
+      if (connection.progress !== this.#progress) this.#missedResponses = 0;
+      this.#progress = connection.progress;
       if (this.#missedResponses === 0) this.#awaited = committed();
       if (++this.#missedResponses > MISSED_RESPONSES_MAX) this.close();
       else this.#send?.(encodeWatchProgress());

@@ -81,9 +81,13 @@ export class LogReader {
     if (followed.revision === before) followed.revision = revision;
   }
 
-  /** The entries written after a revision. Key order is delta order, except among the parts of one entry. */
-  #list(tenant: string, revision: number): Promise<{ revision: number; values: KeyValue[] }> {
-    return this.#etcd.list(this.#prefix + Key.log.below(tenant), { since: revision + 1 });
+  /**
+   * The entries written after a revision, in the order of their writing. In key order, an entry's last part can precede others, and would
+   * complete the entry with the parts that a dead owner has left under the same keys.
+   */
+  async #list(tenant: string, after: number): Promise<{ revision: number; values: KeyValue[] }> {
+    const { revision, values } = await this.#etcd.list(this.#prefix + Key.log.below(tenant), { since: after + 1, isLog: true });
+    return { revision, values: values.sort((a, b) => a.modRevision - b.modRevision) };
   }
 
   #handOn(value: KeyValue): void {

@@ -17,6 +17,8 @@ export interface Route<D extends Direction = Direction> {
 
 export class ModelChannel implements GrpcChannel {
   closed = false;
+  /** Each message arrives in one piece. */
+  readonly progress = 0;
   readonly #model: EtcdModel;
   readonly #member: number;
   readonly #route: Route;
