@@ -133,7 +133,8 @@ export class Cluster implements Topology {
 
   /** CLUSTER-3: a new owner has read the whole log, so nobody else may add to it. */
   #checkWriter(host: string, key: string): void {
-    if (key === `${prefixOf(this.#file)}~head/${this.#world.site.tenant}` && host !== this.#owner)
+    const [prefix, { tenant }] = [prefixOf(this.#file), this.#world.site];
+    if ((key === `${prefix}~head/${tenant}` || key.startsWith(`${prefix}~log/${tenant}/`)) && host !== this.#owner)
       this.#world.history.find("a former owner writes the log", `${host} writes, but etcd names ${this.#owner ?? "nobody"}`);
   }
 

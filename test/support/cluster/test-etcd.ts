@@ -23,7 +23,11 @@ export interface TestEtcdOptions {
   directory?: string;
   /** The lifetime of its certificate. Default: 10. */
   certificateDays?: number;
+  /** The round trip between a client and a member on this host. Default: ETCD_ROUND_TRIP_MS. */
+  roundTripMs?: number;
 }
+
+const ETCD_ROUND_TRIP_MS = Number(process.env.KISEKI_TEST_ETCD_MS ?? 0);
 
 const THIS_HOST: TestHost = { name: "this", ip: "127.0.0.1", via: [] };
 
@@ -32,6 +36,8 @@ export class TestEtcd {
   readonly #ports: number[];
   readonly #options: TestEtcdOptions;
   readonly #processes = new Map<string, Bun.Subprocess>();
+  /** The URLs of the relays in front of the members, if they have any. */
+  #relayUrls: string[] | null = null;
 
   private constructor(ports: number[], options: TestEtcdOptions) {
     this.#ports = ports;
@@ -48,8 +54,21 @@ export class TestEtcd {
     const addresses = ["127.0.0.1", ...(options.hosts ?? []).map(({ ip }) => ip)];
     const { cert, key } = await issueNode(ca, "etcd", "member", addresses, options.certificateDays ?? 10);
     for (const [name, pem] of Object.entries({ ca: ca.cert, cert, key })) writeFileSync(etcd.#pem(name), pem, { mode: 0o600 });
+    const { roundTripMs = ETCD_ROUND_TRIP_MS } = options;
+    if (roundTripMs > 0) etcd.#relayUrls = await Promise.all(etcd.urls.map((url) => etcd.#startRelay(url, roundTripMs)));
     for (const url of etcd.urls) etcd.startMember(url);
     return etcd;
+  }
+
+  /** Returns the relay's URL. */
+  async #startRelay(url: string, roundTripMs: number): Promise<string> {
+    const command = [process.execPath, join(import.meta.dir, "relay-main.ts"), new URL(url).host, String(roundTripMs)];
+    const relay = Bun.spawn(command, { stdio: ["ignore", "pipe", "inherit"] });
+    this.#processes.set(`relay to ${url}`, relay);
+    const { value } = await relay.stdout.getReader().read();
+    return `https://${Buffer.from(value ?? [])
+      .toString()
+      .trim()}`;
   }
 
   #pem(name: string): string {
@@ -86,6 +105,11 @@ export class TestEtcd {
   }
 
   get urls(): string[] {
+    return this.#relayUrls ?? this.directUrls;
+  }
+
+  /** These bypass the relays. */
+  get directUrls(): string[] {
     return this.#members.map((_, i) => `https://${this.#host(i).ip}:${this.#ports[2 * i]}`);
   }
 
@@ -96,7 +120,7 @@ export class TestEtcd {
     const options = {
       name: MEMBERS[index],
       "data-dir": join(this.#options.directory ?? this.#directory, `etcd-${index}`),
-      "listen-client-urls": url,
+      "listen-client-urls": this.directUrls[index],
       "advertise-client-urls": url,
       "listen-peer-urls": peer(index),
       "initial-advertise-peer-urls": peer(index),

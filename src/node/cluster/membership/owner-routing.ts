@@ -9,6 +9,7 @@ import type { Fitness } from "../fitness/fitness.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { Routing } from "../member.ts";
+import type { Audience } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import type { Homes } from "./homes.ts";
 import type { Moves } from "./moves.ts";
@@ -52,7 +53,7 @@ export class OwnerRouting implements Routing {
     return this.#options.ownership.serving(tenant)?.barrier() ?? null;
   }
 
-  response<T>(tenant: string, work: () => MaybePromise<T>): MaybePromise<T> {
+  response<T>(tenant: string, work: () => MaybePromise<T>, audience: Audience): MaybePromise<T> {
     const { state, ownership, fitness, onRequest } = this.#options;
     onRequest(tenant);
     const log = ownership.serving(tenant);
@@ -66,20 +67,21 @@ export class OwnerRouting implements Routing {
     } catch (error) {
       result = Promise.reject(error);
     }
-    if (!(result instanceof Promise) && log.barrier() === null && ownership.serving(tenant) === log) return result;
-    const confirm = async (): Promise<void> => {
-      await log.barrier();
+    if (!(result instanceof Promise) && log.has(log.noteResponse(audience)) && ownership.serving(tenant) === log) return result;
+    const confirm = async (namespace: string | null): Promise<void> => {
+      await log.barrier(log.noteResponse({ ...audience, namespace }));
       if (ownership.serving(tenant) !== log) throw this.#moved(tenant);
     };
     return Promise.resolve(result).then(
       async (value) => {
-        await confirm();
+        await confirm(audience.namespace);
         return value;
       },
       async (error: unknown) => {
         // An intact replica may have started since the corruption was found.
         if (isCorruption(error) && ownership.serving(tenant) === log) ownership.yieldIfUnfit(tenant);
-        await confirm();
+        // A refusal may rest on the usage or the chunks of any namespace.
+        await confirm(null);
         const isIoError = !(error instanceof NodeError) || error.code === "io";
         const isServing = (): boolean => ownership.serving(tenant) === log;
         if (isIoError && ((await fitness.outlastFault(tenant, isServing)) || !isServing())) throw this.#moved(tenant);

@@ -15,6 +15,7 @@ import { logKey, parseLogKey } from "../layout/key-layout.ts";
 import { NodeLease } from "../membership/node-lease.ts";
 import { ClusterState } from "../state/cluster-state.ts";
 import { startEtcd } from "../testing/etcd.ts";
+import { ParallelParts } from "./parallel-parts.ts";
 import { ShardLog } from "./shard-log.ts";
 import { ShardLogs } from "./shard-logs.ts";
 import { BATCH_MAX_BYTES, TenantLog } from "./tenant-log.ts";
@@ -49,6 +50,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
+const parallelParts = new ParallelParts();
 const nothing = async (): Promise<void> => undefined;
 const etcdQuota = { isFull: false, refused: () => undefined, require: () => undefined };
 
@@ -64,6 +66,7 @@ engineConformance("etcd", () => {
     isOwner: () => true,
     onLost: () => undefined,
     etcdQuota,
+    parallelParts,
   });
   const state = new ClusterState(etcd, prefix, () => undefined);
   const logs = new ShardLogs({
@@ -107,7 +110,17 @@ test("a former owner is fenced, and a transaction whose response is lost is appl
   const { revision } = await etcd.txn([], [{ put: owner, value: "first" }]);
   let lost = 0;
   const of = (at: number, head: string | null): TenantLog =>
-    new TenantLog({ etcd, prefix: "o/", tenant: "t", epoch: at, head, isOwner: () => true, onLost: () => lost++, etcdQuota });
+    new TenantLog({
+      etcd,
+      prefix: "o/",
+      tenant: "t",
+      epoch: at,
+      head,
+      isOwner: () => true,
+      onLost: () => lost++,
+      etcdQuota,
+      parallelParts,
+    });
   const first = of(revision, null);
   first.push({ put: "x", value: "first" });
   await first.barrier();
@@ -132,6 +145,7 @@ test("queued changes of one key are all applied in order, although etcd accepts 
     isOwner: () => true,
     onLost: nothing,
     etcdQuota,
+    parallelParts,
   });
   const put = (name: string, value: string) => ({ put: `k/${name}`, value });
   log.push(put("a", "1"), put("a", "2"), put("b", "1"), { remove: "k/b" }, put("c", "1"), { remove: "k/c", end: "k/e" }, put("d", "3"));
@@ -192,6 +206,7 @@ test("the next owner's entry with the same number does not hide that this node's
     isOwner: () => true,
     onLost: () => lost.resolve(),
     etcdQuota,
+    parallelParts,
   });
   const log = new ShardLog("t", "n", newMark(), () => undefined);
   log.own(owner);
@@ -216,7 +231,16 @@ test("at etcd's quota, compaction frees the history; if that is not enough, queu
     let epoch = 0;
     for (const deadline = performance.now() + START_TIMEOUT_MS; epoch === 0 && performance.now() < deadline; await Bun.sleep(50))
       epoch = (await small.txn([], [{ put: "owner/t", value: "me" }]).catch(() => null))?.revision ?? 0;
-    const options = { etcd: small, prefix: "", tenant: "t", epoch, isOwner: () => true, onLost: () => undefined, etcdQuota: spacious };
+    const options = {
+      etcd: small,
+      prefix: "",
+      tenant: "t",
+      epoch,
+      isOwner: () => true,
+      onLost: () => undefined,
+      etcdQuota: spacious,
+      parallelParts,
+    };
     const log = new TenantLog({ ...options, head: null });
     // Twice the quota, unless old entries are discarded.
     for (let i = 0; i < 128; i++) {

@@ -53,3 +53,11 @@ test("a reread happens even while a read of later entries is in flight", async (
   expect(asked.map(({ since }) => since)).toEqual([8, 3]);
   reader.stop();
 });
+
+test("listed parts come in the order of their writing, so the last one never completes an entry with a dead owner's parts", async () => {
+  const parts = Array.from({ length: 12 }, (_, part) => ({ ...entry(1), key: `p/~log/t/ns/1/${part}-12`, modRevision: 1 + part }));
+  const list = async () => ({ revision: 12, values: parts.toSorted((a, b) => (a.key < b.key ? -1 : 1)) });
+  const got: string[] = [];
+  await new LogReader({ ...slowEtcd().etcd, list }, "p/", ({ key }) => got.push(`p/${key}`)).catchUp("t");
+  expect(got).toEqual(parts.map(({ key }) => key));
+});

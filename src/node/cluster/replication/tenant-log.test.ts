@@ -9,6 +9,7 @@ import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { etcdOf } from "../cluster-file.ts";
 import { startEtcd, testClusterFile } from "../testing/etcd.ts";
+import { ParallelParts } from "./parallel-parts.ts";
 import { TenantLog } from "./tenant-log.ts";
 
 const REQUEST_MAX_BYTES = 16 * 1024;
@@ -20,6 +21,7 @@ const server = await startEtcd(join(directory, "etcd"), [`--max-request-bytes=${
 const file = await testClusterFile(server.url, directory, 1);
 const etcd = etcdOf(file);
 const nodes: TestNode[] = [];
+const parallelParts = new ParallelParts();
 const nothing = (): void => undefined;
 afterAll(async () => {
   for (const node of nodes) await node.stop();
@@ -32,7 +34,17 @@ afterAll(async () => {
 test("a transaction that is too large for etcd is split, and all its changes are applied in order", async () => {
   const { revision: epoch } = await etcd.txn([], [{ put: "split/owner/t", value: "me" }]);
   const etcdQuota = { isFull: false, refused: nothing, require: nothing };
-  const log = new TenantLog({ etcd, prefix: "split/", tenant: "t", epoch, head: null, isOwner: () => true, onLost: nothing, etcdQuota });
+  const log = new TenantLog({
+    etcd,
+    prefix: "split/",
+    tenant: "t",
+    epoch,
+    head: null,
+    isOwner: () => true,
+    onLost: nothing,
+    etcdQuota,
+    parallelParts,
+  });
   const keys = Array.from({ length: 5 * OPERATIONS_MAX }, (_, i) => `k/${100 + i}`);
   log.push(...keys.map((put) => ({ put, value: new Uint8Array(REQUEST_MAX_BYTES / 4) })));
   await log.barrier();
