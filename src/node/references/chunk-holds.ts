@@ -4,7 +4,9 @@
  * expired session (sessions.ts) last some minutes longer, and so do those of a data connection whose session does not exist, unless their
  * grant has ended.
  */
+
 import { violated } from "#common/metrics/invariants.ts";
+import { QueueMap } from "#common/queue-map.ts";
 import type { GrantValidity } from "#node/coherence/sessions/grant.ts";
 import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 
@@ -37,7 +39,7 @@ interface Hold {
 
 interface SessionHolds {
   /** The session's holds by chunk name, the oldest first. */
-  readonly holds: Map<string, Hold>;
+  readonly holds: QueueMap<string, Hold>;
   /** performance.now() of when a lost session's holds end. */
   endMs: number;
   /** The bytes charged for all the session's holds. */
@@ -75,7 +77,7 @@ export class ChunkHolds {
     const key = session.toHex();
     let own = this.#sessions.get(key);
     if (own === undefined) {
-      own = { holds: new Map(), endMs: Number.POSITIVE_INFINITY, chargedBytes: 0, grant: null };
+      own = { holds: new QueueMap(), endMs: Number.POSITIVE_INFINITY, chargedBytes: 0, grant: null };
       this.#sessions.set(key, own);
     }
     const name = chunkName(id);
@@ -89,7 +91,7 @@ export class ChunkHolds {
     }
     // The upload renews its time, and the end of the hold queues it again.
     this.#postponed.delete(name);
-    const [oldest] = own.holds.keys();
+    const { oldest } = own.holds;
     if (oldest !== undefined && own.holds.size >= HOLDS_PER_SESSION_MAX) this.#drop(own, oldest);
     own.holds.set(name, {
       puts: 1,

@@ -2,8 +2,10 @@
  * The journal lends the bytes of a large write to its segment, which saves the main thread their copy into L1. The Worker that uploads the
  * segment copies them, unless the main thread needs them sooner. Until then the journal neither overwrites nor zeroes them.
  */
+
 import { ptr } from "bun:ffi";
 import type { MemoryPart } from "#common/process/memory-parts.ts";
+import { QueueSet } from "#common/queue-map.ts";
 
 /** The bytes of a write, in the journal. */
 export interface LoggedWrite {
@@ -70,7 +72,7 @@ export class Loan {
 /** The loans of one journal. */
 export class Loans {
   /** Each loan begins at the newest entry, so the set is ordered by position. */
-  readonly #all = new Set<Loan>();
+  readonly #all = new QueueSet<Loan>();
   readonly #onNone: () => void;
 
   /** @param onNone called whenever the last loan ends */
@@ -84,8 +86,7 @@ export class Loans {
 
   /** The position of the oldest borrowed entry, or infinity. */
   get firstPosition(): number {
-    for (const { position } of this.#all) return position;
-    return Number.POSITIVE_INFINITY;
+    return this.#all.oldest?.position ?? Number.POSITIVE_INFINITY;
   }
 
   begin(position: number, store: Store): Loan {

@@ -4,7 +4,9 @@
  * A cell counts as unread until all its records are used, even after L1 has evicted it. So prefetching stops when its data is not used or
  * does not stay (../prefetch/budget.ts). A used cell stays for the next epoch, until a new one needs its space.
  */
+
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { QueueSet } from "#common/queue-map.ts";
 import type { RecordCell, RegionPlace, StampedCell } from "../inodes/region-place.ts";
 import { WHOLE_FILE_AT, wholeFileGeneration } from "../records/composition.ts";
 import { type InodeAttributes, regionFits } from "../records/inode-record.ts";
@@ -24,8 +26,8 @@ export class RegionCache {
   readonly #fetcher: BlockFetcher;
   readonly #cellsMax: number;
   /** Cells with unread records, and those without. The oldest first. */
-  readonly #unread = new Set<RecordCell>();
-  readonly #used = new Set<RecordCell>();
+  readonly #unread = new QueueSet<RecordCell>();
+  readonly #used = new QueueSet<RecordCell>();
   /** The cell that new records are appended to. */
   #open: RecordCell | null = null;
   #keyCount = 0;
@@ -114,12 +116,12 @@ export class RegionCache {
 
   /** Evicts the oldest cell with unread records, if any. */
   dropOldestUnread(): void {
-    const [oldest] = this.#unread;
+    const { oldest } = this.#unread;
     if (oldest !== undefined) this.#drop(oldest);
   }
 
   #newCell(): RecordCell | null {
-    const [oldest] = this.#used;
+    const { oldest } = this.#used;
     if (oldest !== undefined && this.#unread.size + this.#used.size >= this.#cellsMax) this.#drop(oldest);
     // Shorter than the key of any chunk.
     const cell = this.#fetcher.addSpareCell(`records ${this.#keyCount++}`);

@@ -2,8 +2,10 @@
  * Re-encrypts chunks: fetches and decrypts each, then uploads it under the newest key, which gives it a new id. Plaintext stays in this
  * process's memory.
  */
+
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { blockCount } from "#client/crypto/chunk-seal.ts";
+import { QueueMap } from "#common/queue-map.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { ChunkTransfer } from "../shard/chunk-transfer.ts";
 import type { Pace } from "./pace.ts";
@@ -16,7 +18,7 @@ export class ChunkMover {
   readonly #transfer: ChunkTransfer;
   readonly #pace: Pace;
   readonly #onMoved: (bytes: number) => void;
-  readonly #moved = new Map<string, Promise<ChunkSource>>();
+  readonly #moved = new QueueMap<string, Promise<ChunkSource>>();
 
   /** `onMoved` gets the plaintext size of each uploaded chunk. */
   constructor(arena: BlockArena, transfer: ChunkTransfer, pace: Pace, onMoved: (bytes: number) => void) {
@@ -33,11 +35,7 @@ export class ChunkMover {
     const known = this.#moved.get(name);
     if (known !== undefined) return await known;
     const moving = this.#move(source);
-    for (const oldest of this.#moved.keys()) {
-      if (this.#moved.size < REMEMBERED_MAX) break;
-      this.#moved.delete(oldest);
-    }
-    this.#moved.set(name, moving);
+    this.#moved.set(name, moving).trimTo(REMEMBERED_MAX);
     try {
       return await moving;
     } catch (error) {

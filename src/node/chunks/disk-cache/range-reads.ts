@@ -3,7 +3,9 @@
  * that would. It remembers only as many objects as the cache holds, so a dataset that fits ends up there, and samples of a much larger one
  * stay ranges.
  */
+
 import { CHUNK_HEADER_BYTES, KIB, MIB, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { QueueMap } from "#common/queue-map.ts";
 import { takeBuffer } from "#common/transport/buffer-pool.ts";
 import type { ObjectDirectory, ObjectPart } from "../objects/object-directory.ts";
 import { TRAILER_BYTES } from "../trailer.ts";
@@ -41,9 +43,7 @@ export class RangeReads {
   readonly #onEarned: (name: string) => void;
   readonly #inFlight = new Map<string, Set<Range>>();
   /** The demand for each object, the least recently read first. */
-  readonly #demands = new Map<string, Demand>();
-  /** Kept, because a new iterator would first scan all slots that earlier deletions have emptied. */
-  #oldest: Iterator<string, undefined> | null = null;
+  readonly #demands = new QueueMap<string, Demand>();
   #demandedBytes = 0;
   /** The kept pieces, the oldest first. */
   #pieces: Piece[] = [];
@@ -89,10 +89,7 @@ export class RangeReads {
     const costBytes = (this.#takeDemand(name)?.costBytes ?? 0) + bytes.length + REQUEST_BYTES;
     this.#demands.set(name, { totalBytes, costBytes });
     this.#demandedBytes += totalBytes;
-    while (this.#demandedBytes > this.#cacheBytes || this.#demands.size > OBJECTS_MAX) {
-      this.#oldest ??= this.#demands.keys();
-      this.#takeDemand(this.#oldest.next().value as string);
-    }
+    while (this.#demandedBytes > this.#cacheBytes || this.#demands.size > OBJECTS_MAX) this.#takeDemand(this.#demands.oldest as string);
     return costBytes;
   }
 

@@ -1,5 +1,7 @@
 /** When the latest deletions of chunks ended, in order to reject the receipts of older uploads. */
 
+import { QueueMap } from "#common/queue-map.ts";
+
 /** Deletions remembered: about 16 MiB. */
 const ENDED_MAX = 65_536;
 
@@ -7,7 +9,7 @@ export class EndedDeletions {
   /** Older receipts are rejected for every chunk. It rises as deletions are forgotten. */
   fromRevision: number;
   /** The revision at which each chunk's last deletion was complete, the oldest first. */
-  readonly #ended = new Map<string, number>();
+  readonly #ended = new QueueMap<string, number>();
 
   constructor(fromRevision: number) {
     this.fromRevision = fromRevision;
@@ -17,11 +19,10 @@ export class EndedDeletions {
     const before = this.#ended.get(chunk) ?? 0;
     this.#ended.delete(chunk);
     this.#ended.set(chunk, Math.max(before, revision));
-    for (const [oldest, ended] of this.#ended) {
-      if (this.#ended.size <= ENDED_MAX) break;
-      this.#ended.delete(oldest);
-      this.fromRevision = Math.max(this.fromRevision, ended);
-    }
+    if (this.#ended.size <= ENDED_MAX) return;
+    const oldest = this.#ended.oldest as string;
+    this.fromRevision = Math.max(this.fromRevision, this.#ended.get(oldest) ?? 0);
+    this.#ended.delete(oldest);
   }
 
   /** Whether the chunk's last deletion had certainly ended at `revision`. */
