@@ -44,7 +44,7 @@ def build(root: str, tree: list[str], is_flushed: bool) -> None:
         else:
             fd = os.open(f"{root}/{path}", OPEN_FLAGS["excl"], mode)
             # The trash treats empty files differently.
-            os.write(fd, b"x" * (mode % 2))
+            os.write(fd, b"x" * (mode % 4))
             os.close(fd)
     if is_flushed:
         fd = os.open(root, os.O_RDONLY)

@@ -60,6 +60,8 @@ export interface History {
   readonly tree: readonly string[];
   readonly calls: readonly Call[];
   readonly hasTrash?: boolean;
+  /** Whether calls may fail as in DIFF-12, because a kernel keeps a moved directory at its old place. */
+  readonly allowsOldPlaces?: boolean;
 }
 
 export const namesOf = (path: string): string[] => path.split("/").filter((name) => name !== "");

@@ -95,6 +95,26 @@ describe("the checker of names", () => {
     expect([true, false].map((hasTrash) => checkOrder(historyOf(lines, hasTrash)).is)).toEqual(["ordered", "violation"]);
   });
 
+  test("accepts a second link of a file only with the trash, and only while a rename runs", () => {
+    const during = ["1-4 rename p/x p/y -> ok", "2-3 stat p/y -> mode=5 links=2"];
+    const after = ["1-2 rename p/x p/y -> ok", "3-4 stat p/y -> mode=4 links=2"];
+    const histories = [historyOf(during, true), historyOf(during), historyOf(after, true)];
+    expect(histories.map((history) => checkOrder(history).is)).toEqual(["ordered", "violation", "violation"]);
+  });
+
+  test.each([
+    ["ESTALE for a rename of it", "3-4 rename q/r p/z -> ESTALE", "ordered"],
+    ["ESTALE for a call that is alone", "3-4 stat q/r -> ESTALE", "violation"],
+    ["ESTALE for another name", "3-4 rename p/x q/x -> ESTALE", "violation"],
+    ["EINVAL by its descriptor", "3-4 rename p <p/r>p -> EINVAL", "ordered"],
+    ["EINVAL by its path", "3-4 rename p q/r/p -> EINVAL", "violation"],
+  ])("judges by DIFF-12 after another mount has moved a directory: %s", (_title, line, verdict) => {
+    const [move, call] = ["1-2 rename p/r q/r -> ok", line].map(parse);
+    const judge = (mount: number, allowsOldPlaces: boolean) =>
+      checkOrder({ tree: TREE, calls: [{ ...move, mount }, call], allowsOldPlaces }).is;
+    expect([judge(1, true), judge(0, true), judge(1, false)]).toEqual([verdict, "violation", "violation"]);
+  });
+
   test("reports the violation without the reads that play no part", () => {
     const lines = ["1-2 mknod p/z 9 -> ok", "1-2 list q -> []", "3-4 stat p/z -> ENOENT", "5-6 unlink p/z -> ok"];
     expect(

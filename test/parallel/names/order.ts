@@ -9,7 +9,7 @@
  */
 import { type Call, type History, mayChange, namesOf } from "./history.ts";
 import { report } from "./report.ts";
-import { DONE, LOCAL_ERRORS, type Step, Steps } from "./steps.ts";
+import { DONE, KNOWN_ERRORS, type Step, Steps } from "./steps.ts";
 import { Tree, type Writes } from "./tree.ts";
 
 /** A search gives up after this many states, which take a few seconds. */
@@ -68,11 +68,12 @@ class Search {
   readonly #lastDisturbed: number;
   #furthest = 0;
 
-  constructor({ tree, calls, hasTrash = false }: History) {
+  constructor(history: History) {
+    const { tree, calls } = history;
     this.#calls = calls;
     this.#initial = Tree.of(tree);
     const names = [...new Set([...tree, ...calls.flatMap(({ at, to }) => [at.path, to?.path ?? ""])].flatMap(namesOf))];
-    this.#firstSteps = calls.map((call) => new Steps(call, this.#initial, names, hasTrash).first());
+    this.#firstSteps = calls.map((call) => new Steps(call, this.#initial, names, history).first());
     this.#events = calls
       .flatMap(({ beginMs, endMs }, call) => [
         { call, isEnd: false, ms: beginMs },
@@ -172,7 +173,7 @@ function keyOf({ at, tree, unreturned, past, running }: State): bigint | number 
   return Bun.hash([at, tree.key, keyOfChanges(unreturned), keyOfChanges(past), steps].join("\n"));
 }
 
-/** Leaves out the reads without which the culprit still has no explanation. That cannot create a violation. */
+/** Leaves out the reads without which the culprit still has no explanation. */
 function withoutNeedlessReads(history: History, culprit: Call): Call[] {
   let calls = history.calls.filter((call) => call.beginMs <= culprit.endMs);
   const reads = calls.filter((call) => !mayChange(call) && call !== culprit);
@@ -194,7 +195,7 @@ export interface Verdict {
 
 export function checkOrder(history: History): Verdict {
   // Such an error must not hide another violation, so the search runs without these calls.
-  const foreign = history.calls.filter(({ error }) => error !== undefined && !LOCAL_ERRORS.includes(error));
+  const foreign = history.calls.filter(({ error }) => error !== undefined && !KNOWN_ERRORS.includes(error));
   const rest = { ...history, calls: history.calls.filter((call) => !foreign.includes(call)) };
   const search = new Search(rest);
   const is = search.run(STATES_MAX);

@@ -23,6 +23,8 @@ export class Round {
   readonly tree: readonly string[];
   /** The calls of each process. */
   readonly processes: Request[][] = [];
+  /** See History. */
+  allowsOldPlaces = false;
   /** Each mount may look these up beforehand, so that its kernel caches them, and looks at them afterwards. */
   readonly #paths: Set<string>;
   readonly #descriptorPercent: number;
@@ -80,6 +82,7 @@ export class Round {
 /** Any call on any name. Directories move, and a name can be a file's at one time and a directory's at another. */
 function uniform(chance: Chance): Round {
   const round = new Round(chance, ["p/", "q/", "p/r/", "q/r/", "p/x", "p/y", "q/x", "p/r/x"]);
+  round.allowsOldPlaces = true;
   const directories = ["p", "q", "p/r", "q/r"];
   const paths = [...directories, ...below(["p/", "q/"], ["x", "y", "z"]), ...below(["p/r/", "q/r/"], ["x", "r"])];
   const call = (mount: number): Request[] => {
@@ -121,14 +124,19 @@ function mixed(chance: Chance): Round {
 /** The calls of `rm -rf` on one tree, from each mount. */
 function removers(chance: Chance): Round {
   const directories = numbered("d", 8, "/");
-  const files = numbered("f", 4);
+  const files = numbered("f", 3);
   const round = new Round(chance, [...directories, ...below(directories, files)]);
   const remove = (mount: number, directory: string): Request[] => [
     round.call(mount, "list", directory),
     ...below([directory], files).map((file) => round.call(mount, "unlink", file)),
     round.call(mount, "rmdir", directory),
   ];
-  return round.onEachMount(1, (mount) => [round.call(mount, "list", ""), ...directories.flatMap((each) => remove(mount, each))]);
+  // A remover that starts at another directory locks the root while the others lock a subdirectory, and the reverse.
+  const orderOf = (shift: number): string[] => [...directories.slice(shift), ...directories.slice(0, shift)];
+  return round.onEachMount(1, (mount) => [
+    round.call(mount, "list", ""),
+    ...orderOf(chance.below(2)).flatMap((each) => remove(mount, each)),
+  ]);
 }
 
 /** Workers claim the same jobs in the same order, by renaming them to the same target. */
@@ -137,6 +145,14 @@ function claims(chance: Chance): Round {
   const round = new Round(chance, ["in/", "out/", ...below(["in/"], jobs)]);
   const kind = chance.pick(["rename", "rename", "rename", "noreplace"] as const);
   return round.onEachMount(1 + chance.below(2), (mount) => jobs.map((job) => round.call(mount, kind, `in/${job}`, `out/${job}`)));
+}
+
+/** Workers move directories through a queue, so each renames directories that another mount has moved. No process has those open. */
+function movers(chance: Chance): Round {
+  const jobs = numbered("job", 6);
+  const round = new Round(chance, ["in/", "out/", "done/", ...jobs.map((job) => `in/${job}/`)]);
+  const move = (mount: number, from: string, to: string): Request[] => jobs.map((job) => round.call(mount, "rename", from + job, to + job));
+  return round.onEachMount(1, (mount) => [...move(mount, "in/", "out/"), ...move(mount, "out/", "done/")]);
 }
 
 /** One mount keeps a directory locked by setting its attributes, while the others create and remove names that it has cached. */
@@ -159,14 +175,15 @@ function touchers(chance: Chance): Round {
 function deleters(chance: Chance): Round {
   const [directories, files, replaced] = [numbered("d", 5, "/"), numbered("f", 5), numbered("g", 5)];
   const round = new Round(chance, [...directories, ...files, ...replaced]);
-  const first = chance.below(MOUNTS);
   const jobs = [
     (mount: number) => directories.flatMap((path) => round.callAndLook(mount, "rmdir", path)),
     (mount: number) => files.flatMap((path) => round.callAndLook(mount, "unlink", path)),
     (mount: number) => replaced.slice(1).flatMap((path) => round.callAndLook(mount, "rename", path, replaced[0])),
   ];
-  return round.onEachMount(1 + chance.below(2), (mount, process) => jobs[(first + process + Math.floor(process / MOUNTS)) % MOUNTS](mount));
+  // A further process often breaks a cycle between two others, so half of the rounds have only two.
+  const count = chance.pick([2, 2, 3, 6]);
+  return round.onEachMount(2, (mount, process) => (process < count ? jobs[(process + Math.floor(process / MOUNTS)) % MOUNTS](mount) : []));
 }
 
-export const PROFILES = { uniform, mixed, removers, claims, touchers, deleters };
+export const PROFILES = { uniform, mixed, removers, claims, movers, touchers, deleters };
 export type Profile = keyof typeof PROFILES;

@@ -75,7 +75,7 @@ export class Rounds {
     const calls = [...outcome.calls.map((call) => ({ ...call, isDisturbed: disturbed.includes(call.mount) })), ...survey.calls].map(
       (call) => ({ ...call, beginMs: call.beginMs - startMs, endMs: call.endMs - startMs }),
     );
-    const verdict = checkOrder({ tree: round.tree, calls, hasTrash: this.#hasTrash });
+    const verdict = checkOrder({ tree: round.tree, calls, hasTrash: this.#hasTrash, allowsOldPlaces: round.allowsOldPlaces });
     if (verdict.is !== "ordered" && HISTORY_FILE !== undefined)
       appendFileSync(HISTORY_FILE, `${[title, ...calls.toSorted((a, b) => a.beginMs - b.beginMs).map(show)].join("\n")}\n`);
     if (verdict.is === "violation") note(verdict.report);

@@ -1,9 +1,9 @@
 /**
  * The steps by which a call can have reached its result. As in Linux, a call is not one step: it looks up each name of a path, and reads
  * each attribute and each name of a listing, at a moment of its own. Only the change itself is atomic, with all its conditions.
- * Where several errors apply, POSIX allows any of them.
+ * A rename that fails judges each of its names at a moment of its own (DIFF-12). Where several errors apply, POSIX allows any of them.
  */
-import { type Call, type Kind, namesOf, type Place } from "./history.ts";
+import { type Call, type History, type Kind, namesOf, type Place, RENAMES } from "./history.ts";
 import { Edit, type Inode, inodeOf, isDirectory, type Tree, type Writes } from "./tree.ts";
 
 export interface Step {
@@ -23,7 +23,7 @@ export interface Step {
 export const DONE: Step = { key: "done" };
 
 /** No step explains any other error. */
-export const LOCAL_ERRORS = ["ENOENT", "EEXIST", "ENOTDIR", "EISDIR", "ENOTEMPTY", "EINVAL", "EPERM"];
+export const KNOWN_ERRORS = ["ENOENT", "EEXIST", "ENOTDIR", "EISDIR", "ENOTEMPTY", "EINVAL", "EPERM", "ESTALE", "ELOOP"];
 
 type Fact = (view: Tree) => boolean;
 type Next<T extends unknown[]> = (...found: T) => Step[];
@@ -47,13 +47,18 @@ export class Steps {
   readonly #initial: Tree;
   readonly #allNames: readonly string[];
   readonly #hasTrash: boolean;
+  readonly #allowsOldPlaces: boolean;
+  /** The other calls that run at some moment of this one. */
+  readonly #beside: readonly Call[];
 
   /** `allNames` has each name that a directory can have in this history. */
-  constructor(call: Call, initial: Tree, allNames: readonly string[], hasTrash: boolean) {
+  constructor(call: Call, initial: Tree, allNames: readonly string[], { calls, hasTrash = false, allowsOldPlaces = false }: History) {
     this.#call = call;
     this.#initial = initial;
     this.#allNames = allNames;
     this.#hasTrash = hasTrash;
+    this.#allowsOldPlaces = allowsOldPlaces;
+    this.#beside = calls.filter((other) => other !== call && other.beginMs <= call.endMs && other.endMs >= call.beginMs);
   }
 
   first(): Step[] {
@@ -100,7 +105,25 @@ export class Steps {
   }
 
   #lookUp(key: string, { directory, name }: Entry, next: Next<[Inode | undefined]>): Step[] {
-    return [{ key: `${key} ${directory}/${name}`, look: (view) => next(view.entry(directory, name)) }];
+    const look = (view: Tree): Step[] => {
+      const found = view.entry(directory, name);
+      return found !== undefined && this.#failsAtOldPlace(found, view) ? [DONE] : next(found);
+    };
+    return [{ key: `${key} ${directory}/${name}`, look }];
+  }
+
+  /** DIFF-12: the kernel cannot move a directory's dentry below itself, nor while a call holds a lock that the move needs. */
+  #failsAtOldPlace(found: Inode, view: Tree): boolean {
+    const { kind, mount, error } = this.#call;
+    if (!this.#allowsOldPlaces || (error !== "ESTALE" && error !== "ELOOP")) return false;
+    const mayBeLocked = RENAMES.includes(kind) || this.#beside.some((other) => other.mount === mount);
+    return (error === "ELOOP" || mayBeLocked) && view.formerParents(found, mount).length > 0;
+  }
+
+  /** DIFF-12: a descriptor's ancestors are not looked up again, so the kernel judges by their old places. */
+  #isWithin({ descriptor }: Place, directory: Inode, ancestor: Inode): Fact {
+    const mayBeOld = this.#allowsOldPlaces && Boolean(descriptor);
+    return (view) => (mayBeOld ? view.wasWithin(directory, ancestor, this.#call.mount) : view.isWithin(directory, ancestor));
   }
 
   #walk(key: string, from: Inode, names: readonly string[], next: Next<[Inode]>): Step[] {
@@ -125,8 +148,12 @@ export class Steps {
   #stat(inode: Inode): Step[] {
     const seen = this.#call.attributes;
     if (seen?.isDirectory !== isDirectory(inode)) return [];
-    // SPACE-7: a file in the trash has one link.
-    const isInTrash: Fact = (view) => this.#hasTrash && !seen.isDirectory && seen.links === 1 && view.isRemoved(inode);
+    // SPACE-7: the trash has a link to a deleted file, and gets one while a rename replaces a file's last name.
+    const isInTrash: Fact = (view) =>
+      this.#hasTrash &&
+      !seen.isDirectory &&
+      seen.links === view.field(inode, "links") + 1 &&
+      (view.isRemoved(inode) || (seen.links === 2 && this.#beside.some(({ kind }) => kind === "rename")));
     const all = (["mode", "mtime", "links"] as const).map(
       (field): Fact =>
         (view) =>
@@ -180,7 +207,7 @@ export class Steps {
     const canLink = (tree: Tree) => !isDirectory(inode) && !tree.isRemoved(inode) && isFree(tree, target);
     return [
       ...this.#failsWith("EPERM", isDirectory(inode)),
-      ...this.#failsIf("EEXIST", key, (view) => view.entry(directory, name) !== undefined),
+      ...this.#lookUp(`target ${key}`, target, (found) => this.#failsWith("EEXIST", found !== undefined)),
       ...this.#failsIf("ENOENT", key, (view) => view.isRemoved(directory) || view.isRemoved(inode)),
       ...this.#changes(key, (tree) => canLink(tree) && new Edit(tree).attach(directory, name, inode)),
     ];
@@ -215,23 +242,23 @@ export class Steps {
       const moved = view.entry(source.directory, source.name);
       return kind !== "noreplace" && moved !== undefined && moved === view.entry(target.directory, target.name);
     };
-    return [facts(`same ${key}`, [isSameInode]), ...this.#changes(key, (tree) => renamed(tree, kind, source, target))];
+    return [facts(`same ${key}`, [isSameInode]), ...this.#changes(key, (tree) => renamed(tree, this.#call, source, target))];
   }
 
   #refusesRename(moved: Inode, source: Entry, target: Entry): Step[] {
-    const { kind } = this.#call;
+    const { kind, at, to } = this.#call;
     const key = `${moved} ${source.directory} ${target.directory}`;
     const refusesTarget: Next<[Inode | undefined]> = (found) => {
       if (found === undefined) return this.#failsWith("ENOENT", kind === "exchange");
       if (kind === "noreplace") return this.#failsWith("EEXIST");
       const failsIfAncestor = (error: string) =>
-        this.#failsIf(error, `ancestor ${found} ${key}`, (view) => view.isWithin(source.directory, found));
+        this.#failsIf(error, `ancestor ${found} ${key}`, this.#isWithin(at, source.directory, found));
       if (kind === "exchange") return failsIfAncestor("EINVAL");
       return [...failsIfAncestor("ENOTEMPTY"), ...(found === moved ? [] : this.#refusesRemoval(found, isDirectory(moved)))];
     };
     return [
       ...this.#failsIf("ENOENT", `removed ${key}`, (view) => view.isRemoved(target.directory)),
-      ...this.#failsIf("EINVAL", `cycle ${key}`, (view) => view.isWithin(target.directory, moved)),
+      ...this.#failsIf("EINVAL", `cycle ${key}`, this.#isWithin(to, target.directory, moved)),
       ...this.#lookUp(`target ${key}`, target, refusesTarget),
     ];
   }
@@ -245,12 +272,13 @@ function isRemovable(tree: Tree, inode: Inode | undefined, expectsDirectory: boo
   return inode !== undefined && isDirectory(inode) === expectsDirectory && tree.names(inode).length === 0;
 }
 
-function renamed(tree: Tree, kind: Kind, source: Entry, target: Entry): Edit | false {
+function renamed(tree: Tree, { kind, mount }: Call, source: Entry, target: Entry): Edit | false {
   const [moved, replaced] = [source, target].map(({ directory, name }) => tree.entry(directory, name));
   if (moved === undefined || moved === replaced || tree.isWithin(target.directory, moved)) return false;
-  const edit = new Edit(tree).detach(source.directory, source.name);
+  const edit = new Edit(tree).detach(source.directory, source.name).noteMove(moved, source.directory, target.directory, mount);
   if (replaced === undefined) return kind !== "exchange" && isFree(tree, target) && edit.attach(target.directory, target.name, moved);
   edit.detach(target.directory, target.name).attach(target.directory, target.name, moved);
-  if (kind === "exchange") return !tree.isWithin(source.directory, replaced) && edit.attach(source.directory, source.name, replaced);
-  return kind === "rename" && isRemovable(tree, replaced, isDirectory(moved)) && edit;
+  if (kind !== "exchange") return kind === "rename" && isRemovable(tree, replaced, isDirectory(moved)) && edit;
+  edit.attach(source.directory, source.name, replaced).noteMove(replaced, target.directory, source.directory, mount);
+  return !tree.isWithin(source.directory, replaced) && edit;
 }

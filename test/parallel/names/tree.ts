@@ -91,6 +91,19 @@ export class Tree {
     for (let at = directory; !passed.has(at); at = this.field(at, "parent")) passed.add(at);
     return passed.has(ancestor);
   }
+
+  /** The directories out of which other mounts have moved this one. */
+  formerParents(directory: Inode, mount: number): Inode[] {
+    const moves = [...this.#items.keys()].filter((item) => item.startsWith(`${directory} left `)).map((item) => item.split(" "));
+    return moves.filter(([, , , mover]) => Number(mover) !== mount).map(([, , parent]) => Number(parent));
+  }
+
+  /** Like isWithin, for a mount whose kernel can have missed any move of another mount. */
+  wasWithin(directory: Inode, ancestor: Inode, mount: number): boolean {
+    const above = new Set([directory]);
+    for (const at of above) for (const parent of [this.field(at, "parent"), ...this.formerParents(at, mount)]) above.add(parent);
+    return above.has(ancestor);
+  }
 }
 
 /** Collects the writes of one change. */
@@ -118,6 +131,12 @@ export class Edit {
 
   detach(directory: Inode, name: string): this {
     return this.#put(directory, name, undefined).#count(directory, this.#tree.entry(directory, name), -1);
+  }
+
+  /** Records that a mount moves a directory to another parent. */
+  noteMove(inode: Inode, from: Inode, to: Inode, mount: number): this {
+    if (isDirectory(inode) && from !== to) this.writes.set(`${inode} left ${from} ${mount} parent`, 1);
+    return this;
   }
 
   #put(directory: Inode, name: string, inode: Inode | undefined): this {
