@@ -23,6 +23,7 @@ let relay: DelayRelay;
 let machine: TestMachine;
 let kept: string;
 let expected: string;
+let expectedNext: string;
 let grants: { whole: string; snapshot: string };
 
 const sh = (directory: string, script: string): Promise<string> => runOkAs(ROOT, directory, script);
@@ -50,6 +51,9 @@ beforeAll(async () => {
   await sh(path, "mkdir -p team/train team/test && for f in {train,test}/{a,b}; do head -c 6M /dev/urandom >team/$f; done && sync .");
   expected = await sh(join(path, "team"), READ);
   await runOk(KISEKI, ["snapshot", "create", path, "v1"]);
+  await sh(path, "head -c 120K /dev/urandom >team/train/c && sync .");
+  expectedNext = await sh(join(path, "team"), READ);
+  await runOk(KISEKI, ["snapshot", "create", path, "v2"]);
   const grant = async (...options: string[]) => (await issueGrantFile(node, await node.credentials("t"), ...options)).file;
   grants = { whole: await grant(), snapshot: await grant("--snapshot", "v1") };
   relay = await DelayRelay.open(node.addr);
@@ -102,6 +106,18 @@ test("[POD-14, KEPT-5] a new plugin deletes the expired pools, but that of a run
   expect(await fetchedBy(async () => expect(await sh(path, READ)).toBe(expected))).toBeLessThan(0.02);
   await volume.end("a");
   await until(() => pools().length === 0, "the expiry of the pod's pool");
+});
+
+test("[POD-14, KEPT-12] a pod of a new snapshot fetches only its changes", async () => {
+  const first = inline({ subdir: "team", stage: "train" });
+  const next = inline({ volume: "default@v2", subdir: "team", stage: "train" });
+  // A namespace may pin only one of them at a time.
+  machine.args.push("-o", "cache_shared_ttl=1d");
+  await machine.startPlugin();
+  await first.publish("a");
+  await first.end("a");
+  expect(await fetchedBy(async () => expect(await sh(await next.publish("b"), READ)).toBe(expectedNext))).toBeLessThan(0.05);
+  await next.end("b");
 });
 
 test("[POD-14] the plugin does not start with a directory that is unfit for kept pools", async () => {

@@ -67,14 +67,15 @@ export class KeptSite {
 
   #keepWords(shared: string, name: string, more: readonly string[]): string[] {
     const access = ["--data-addr", this.relay.addr, ...(more.includes("--credentials") ? [] : ["--credentials", this.grant])];
-    return ["stage", "--keep", `kiseki://default@v1/${name}`, "--cache-shared", shared, "--cache-l1-max", "16M", ...access, ...more];
+    const location = name.startsWith("kiseki://") ? name : `kiseki://default@v1/${name}`;
+    return ["stage", "--keep", location, "--cache-shared", shared, "--cache-l1-max", "16M", ...access, ...more];
   }
 
   tryKeep(shared: string, name: string, ...more: string[]): Promise<RunResult> {
     return kiseki(this.#keepWords(shared, name, more));
   }
 
-  /** Resolves to the pool's path. */
+  /** Resolves to the pool's path. `name` is a path in v1, or a location. */
   async keep(shared: string, name: string, ...more: string[]): Promise<string> {
     const result = await this.tryKeep(shared, name, ...more);
     expect(result).toMatchObject({ status: 0, stdout: expect.stringMatching(/^\S+\n$/) });

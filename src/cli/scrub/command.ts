@@ -12,10 +12,13 @@ export function registerScrub(program: Command): void {
       "--cache-dir <dir>",
       "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also those of every user)",
     )
-    .option("--cache-shared <dir>", "directory of kept pools (default: cache_shared, and those that you have staged into since the boot)")
+    .option(
+      "--cache-shared <dir>",
+      "directory of kept pools (default: cache_shared, and those that you have staged into since the boot; as root, also those of every user)",
+    )
     .option(
       "--cache-shared-ttl <time>",
-      "delete the kept pools that have been unused for this time (default: cache_shared_ttl, otherwise 7d)",
+      "delete the kept pools that have been unused for this time (default: cache_shared_ttl, otherwise the time that they were staged with, or 7d)",
     )
     .addOption(
       new Option(
@@ -23,6 +26,7 @@ export function registerScrub(program: Command): void {
         "also delete unused kept pools, the oldest first, if a dataset of this size then fits on their disk",
       ).conflicts("dryRun"),
     )
+    .addOption(new Option("--owner <uid:gid>").hideHelp())
     .option("--watch <seconds>", "repeat with this pause until Ctrl-C")
     .option("--dry-run", "report only, and wipe nothing")
     .option("--json", "print one JSON object per directory and pass")

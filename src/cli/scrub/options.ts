@@ -5,6 +5,8 @@ export interface ScrubCommandOptions {
   readonly cacheShared?: string;
   readonly cacheSharedTtl?: string;
   readonly makeSpace?: string;
+  /** UID:GID, from root's scrub for its child. */
+  readonly owner?: string;
   readonly watch?: string;
   readonly dryRun?: boolean;
   readonly json?: boolean;

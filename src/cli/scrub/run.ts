@@ -1,23 +1,20 @@
 /** Implements `kiseki scrub`. */
 
-import { existsSync, lstatSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
-import { ownDirectories } from "#client/cache/kept/own-directories.ts";
-import { CacheDirectory, KEPT_BUILD } from "#client/cache/pool/cache-directory.ts";
+import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { type ScrubbedPool, scrub } from "#client/cache/pool/scrub.ts";
 import { defaultCacheDir } from "#common/config/cache-dir.ts";
-import { cacheDirTemplates, optionLayers } from "#common/config/config-file.ts";
-import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
-import { parseSeconds, parseSize } from "#common/config/syntax/units.ts";
+import { directoryTemplates, optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { parseSeconds } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
-import { ownCommand } from "#common/process/lifecycle/own-command.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { becomeOwner, foreignOwnerOf, scrubInChild } from "./as-owner.ts";
 import { clearDeadMountOf } from "./dead-mount.ts";
-import { type KeptLimits, scrubKept } from "./kept.ts";
+import { keptLimits, scrubKeptDirectories } from "./kept.ts";
 import type { ScrubCommandOptions } from "./options.ts";
 import { usersDefaults, usersDirectories } from "./users-directories.ts";
 
@@ -35,9 +32,10 @@ export async function scrubCommand(options: ScrubCommandOptions): Promise<void> 
   let failure: unknown = null;
   do {
     failure = await scrubDirectories(chosenDirectories(options), options);
-    await scrubKeptDirectories(limits, options).catch((error: unknown) => {
-      failure ??= error;
-    });
+    if (limits !== null)
+      await scrubKeptDirectories(limits, options).catch((error: unknown) => {
+        failure ??= error;
+      });
     if (intervalMs === null) break;
     // The next pass may succeed.
     if (failure !== null) process.stderr.write(`kiseki: ${printable((failure as Error).message)}\n`);
@@ -54,31 +52,6 @@ function watchIntervalMs(text: string): number {
   return ms;
 }
 
-/** @throws CommandError, ConfigError */
-function keptLimits({ cacheDir, cacheShared, cacheSharedTtl, makeSpace }: ScrubCommandOptions): KeptLimits | null {
-  if (cacheDir && !cacheShared && cacheSharedTtl === undefined && makeSpace === undefined) return null;
-  const typed =
-    cacheSharedTtl === undefined ? [] : [{ name: "cache_shared_ttl", text: cacheSharedTtl, source: "--cache-shared-ttl" } as const];
-  const wantedBytes = makeSpace === undefined ? 0 : parseSize(makeSpace);
-  if (wantedBytes === null) throw new CommandError(ExitStatus.usage, `--make-space ${makeSpace}: expected a size, such as 500G`);
-  return { ttlMs: new GivenOptions(optionLayers(typed)).read("cache_shared_ttl") ?? KEPT_TTL_MS, wantedBytes };
-}
-
-async function scrubKeptDirectories(limits: KeptLimits | null, options: ScrubCommandOptions): Promise<void> {
-  if (limits === null) return;
-  if (!options.cacheShared) {
-    for await (const own of ownDirectories(new GivenOptions(optionLayers()).path("cache_shared"))) await scrubKept(own, limits, options);
-    return;
-  }
-  const path = resolve(options.cacheShared);
-  becomeOwner(path);
-  using directory = await KeptDirectory.existing(path);
-  if (directory !== null) await scrubKept(directory, limits, options);
-  else if (existsSync(join(path, KEPT_BUILD)))
-    throw new CommandError(ExitStatus.failure, `cache_shared ${path}: is not yours, or others can change it; run the command as its owner`);
-  else if (options.json !== true && options.watch === undefined) process.stdout.write(`${printable(path)}: nothing to scrub\n`);
-}
-
 function chosenDirectories(options: ScrubCommandOptions): string[] {
   if (options.cacheDir) return [resolve(options.cacheDir)];
   if (options.cacheShared) return [];
@@ -86,7 +59,7 @@ function chosenDirectories(options: ScrubCommandOptions): string[] {
   const isRoot = process.geteuid?.() === 0;
   // systemd does not expand the variables in an EnvironmentFile.
   if (process.env.KISEKI_CACHE_DIR) return [...new Set([configured, ...(isRoot ? usersDirectories(configured) : [])])];
-  const others = isRoot ? [...usersDefaults(), ...cacheDirTemplates().flatMap(usersDirectories)] : [];
+  const others = isRoot ? [...usersDefaults(), ...directoryTemplates("cache_dir").flatMap((template) => usersDirectories(template))] : [];
   // Pools from before config.toml named another directory are still in the default ones.
   return [...new Set([configured, defaultCacheDir(), ...others])];
 }
@@ -96,7 +69,8 @@ async function scrubDirectories(paths: readonly string[], options: ScrubCommandO
   let failure: unknown = null;
   for (const path of paths) {
     try {
-      if (paths.length > 1 && isForeign(path)) await scrubInChild(path, options);
+      const owner = paths.length > 1 ? foreignOwnerOf(path) : undefined;
+      if (owner !== undefined) await scrubInChild(path, ["--cache-dir", path, `--owner=${owner}`], options);
       else await scrubDirectory(path, options);
     } catch (error) {
       failure ??= error;
@@ -105,33 +79,8 @@ async function scrubDirectories(paths: readonly string[], options: ScrubCommandO
   return failure;
 }
 
-function isForeign(path: string): boolean {
-  const stat = lstatSync(path, { throwIfNoEntry: false });
-  return process.geteuid?.() === 0 && stat?.isDirectory() === true && stat.uid !== 0;
-}
-
-/** setuid is irreversible, so each user's directory gets its own child process, which prints its own output. */
-async function scrubInChild(path: string, { dryRun, json }: ScrubCommandOptions): Promise<void> {
-  const flags = [...(dryRun === true ? ["--dry-run"] : []), ...(json === true ? ["--json"] : [])];
-  const child = Bun.spawn([...ownCommand(), "scrub", "--cache-dir", path, ...flags], {
-    stdin: "ignore",
-    stdout: "inherit",
-    stderr: "inherit",
-  });
-  if ((await child.exited) !== 0) throw new CommandError(ExitStatus.failure, `${path}: could not be scrubbed`);
-}
-
-/** In another user's directory, root acts as that user, so that a planted link cannot redirect it. */
-function becomeOwner(path: string): void {
-  if (!isForeign(path)) return;
-  const { uid, gid } = lstatSync(path);
-  process.setgroups?.([]);
-  process.setgid?.(gid);
-  process.setuid?.(uid);
-}
-
 async function scrubDirectory(path: string, options: ScrubCommandOptions): Promise<void> {
-  becomeOwner(path);
+  becomeOwner(path, options.owner);
   const directory = CacheDirectory.openExisting(path);
   using _handle = directory?.handle;
   const print = (pool: ScrubbedPool): void => {

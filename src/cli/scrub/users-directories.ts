@@ -1,7 +1,10 @@
 /** Finds the cache directories of other users for root's scrub. They may never run kiseki on this machine again. */
-import { lstatSync, readdirSync } from "node:fs";
+import { lstatSync, readdirSync, readlinkSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { NODE_LOCK } from "#client/cache/pool/cache-directory.ts";
+import { KEPT_ID_PATTERN } from "#client/cache/kept/kept-directory.ts";
+import { NOTES } from "#client/cache/kept/own-directories.ts";
+import { KEPT_BUILD, NODE_LOCK } from "#client/cache/pool/cache-directory.ts";
+import { directoryTemplates } from "#common/config/config-file.ts";
 import { accountNames, localHomes } from "#common/config/syntax/accounts.ts";
 
 const USER_VARIABLE = /\$(?:\{(?:USER|UID)\}|(?:USER|UID)\b)/g;
@@ -15,11 +18,11 @@ export function usersDefaults(): string[] {
  * The directories to which a cache_dir with $USER, $UID or ~ expands for their owners. A scrub deletes files, so a matching name is not
  * enough: kiseki must have used the directory. Empty ones are left out, because each costs a process.
  */
-export function usersDirectories(template: string): string[] {
-  if (template.startsWith("~/")) return localHomes().flatMap((home) => usersDirectories(join(home, template.slice(1))));
+export function usersDirectories(template: string, isUsed = isUsedCache): string[] {
+  if (template.startsWith("~/")) return localHomes().flatMap((home) => usersDirectories(join(home, template.slice(1)), isUsed));
   const used = matching(template).flatMap((path) => {
-    const [uid, names] = [ownerOf(path), namesIn(path)];
-    return uid !== null && names.includes(NODE_LOCK) && names.length > 1 ? [{ path, uid }] : [];
+    const uid = ownerOf(path);
+    return uid !== null && isUsed(path) ? [{ path, uid }] : [];
   });
   const users = accountNames(
     "passwd",
@@ -32,6 +35,36 @@ export function usersDirectories(template: string): string[] {
     // An account may be deleted, or its directory service down: now, or when it mounted.
     return user === undefined || [user, String(uid)].some((name) => path === expanded(uid, name)) ? [path] : [];
   });
+}
+
+function isUsedCache(path: string): boolean {
+  const names = namesIn(path);
+  return names.includes(NODE_LOCK) && names.length > 1;
+}
+
+/** The users' directories of kept pools, with their UID:GID: those of the site's settings, and those that users have staged into. */
+export function usersKeptDirectories(): { path: string; owner: string }[] {
+  const templates = [process.env.KISEKI_CACHE_SHARED ?? "", ...directoryTemplates("cache_shared")].filter((text) => /^~?\//.test(text));
+  const configured = templates.flatMap((template) => usersDirectories(template, mayHavePools));
+  const notes = ["/tmp/kiseki-$UID", "/run/user/$UID/kiseki"].flatMap((runtime) => matching(join(runtime, NOTES)));
+  return [...new Set([...configured, ...notes.flatMap(notedIn).filter(mayHavePools)])].flatMap((path) => {
+    const stat = unlessUnreadable(() => lstatSync(path));
+    return stat?.isDirectory() === true && stat.uid !== 0 ? [{ path, owner: `${stat.uid}:${stat.gid}` }] : [];
+  });
+}
+
+/** A user writes these notes, so they count only for that user's own directories. */
+function notedIn(notes: string): string[] {
+  const uid = ownerOf(notes);
+  const paths = namesIn(notes).flatMap((name) => unlessUnreadable(() => readlinkSync(join(notes, name))) ?? []);
+  return paths.filter((path) => uid !== null && path.startsWith("/") && ownerOf(path) === uid);
+}
+
+function mayHavePools(path: string): boolean {
+  const build = join(path, KEPT_BUILD);
+  const inBuild = namesIn(build);
+  if (!inBuild.includes(NODE_LOCK)) return false;
+  return namesIn(path).some((name) => KEPT_ID_PATTERN.test(name)) || inBuild.some((name) => namesIn(join(build, name)).length > 0);
 }
 
 /** Takes each variable for a wildcard. */
@@ -47,20 +80,20 @@ function matching(template: string): string[] {
 }
 
 /** Any user can create a match that root cannot read, such as a FUSE mount. That must not stop the scrub of the others. */
-function namesIn(path: string): string[] {
+function unlessUnreadable<T>(read: () => T): T | null {
   try {
-    return readdirSync(path).sort();
-  } catch {
-    return [];
-  }
-}
-
-/** The uid that owns `path`, or null if it is not a directory, or is unreadable as in namesIn(). */
-function ownerOf(path: string): number | null {
-  try {
-    const stat = lstatSync(path);
-    return stat.isDirectory() ? stat.uid : null;
+    return read();
   } catch {
     return null;
   }
+}
+
+function namesIn(path: string): string[] {
+  return unlessUnreadable(() => readdirSync(path).sort()) ?? [];
+}
+
+/** The uid that owns `path`, or null if it is not a directory, or is unreadable. */
+function ownerOf(path: string): number | null {
+  const stat = unlessUnreadable(() => lstatSync(path));
+  return stat?.isDirectory() === true ? stat.uid : null;
 }

@@ -1,5 +1,6 @@
 /** Lists and deletes this user's kept pools. Neither needs a node. */
 import { basename, dirname } from "node:path";
+import { deleteUnused } from "#client/cache/kept/kept-deletion.ts";
 import { KEPT_ID_PATTERN } from "#client/cache/kept/kept-directory.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -11,7 +12,8 @@ import type { PoolFilter } from "./pools.ts";
 /** `given` is cache_shared. Resolves to the number of pools. */
 export async function showKept(given: string | null, { tenant, id }: PoolFilter, json: boolean): Promise<number> {
   let count = 0;
-  for await (const directory of ownDirectories(given)) {
+  using opened = new DisposableStack();
+  for (const directory of await ownDirectories(given, opened)) {
     for (const entry of await directory.list()) {
       if ((tenant !== null && entry.head !== null && entry.head.tenant !== tenant) || (id !== undefined && entry.id !== id)) continue;
       count++;
@@ -30,10 +32,11 @@ export async function deleteKept(given: string | null, text: string): Promise<vo
   const id = basename(text).toLowerCase();
   if (!KEPT_ID_PATTERN.test(id))
     throw new CommandError(ExitStatus.usage, `--delete-kept ${text}: expected 32 hexadecimal digits; see: kiseki stage --status`);
-  for await (const directory of ownDirectories(text.includes("/") ? dirname(text) : given)) {
+  using opened = new DisposableStack();
+  for (const directory of await ownDirectories(text.includes("/") ? dirname(text) : given, opened)) {
     const entry = (await directory.list()).find((each) => each.id === id);
     if (entry === undefined) continue;
-    const users = await directory.delete(entry.path);
+    const users = await deleteUnused(directory, entry.path);
     if (users.length > 0)
       throw new CommandError(ExitStatus.failure, `kept pool ${id} is in use by ${users.join(", ")}; try again when that has ended`);
     process.stdout.write(`kiseki: deleted kept pool ${id}, ${humanBytes(entry.bytes)}\n`);

@@ -49,6 +49,8 @@ export interface FormerClient {
   takeKeys(): FullKeyMaterial | null;
   /** Returns the pool once, if it is at this path. null: the mount has another pool, or none. */
   takePool(path: (id: string) => string): LentPool | null;
+  /** The ids of the kept pools that it holds. null: they are unknown. */
+  heldPools(): Promise<readonly string[] | null>;
   /** The pool's chunk list, for DiskCache.restore(). */
   readonly chunks: Uint8Array;
 }

@@ -1,7 +1,8 @@
 /** Connects a client with the kept pools of cache_shared. */
 import { createHash } from "node:crypto";
+import { deleteGone } from "#client/cache/kept/kept-deletion.ts";
 import type { Origin } from "#client/cache/kept/kept-record.ts";
-import { deletePoolsOf } from "#client/cache/kept/own-directories.ts";
+import { holdInBackground } from "#client/cache/kept/kept-users.ts";
 import type { KeptSettings } from "#client/staging/kept/keeper-options.ts";
 import { KEPT_TTL_MS } from "#common/config/mount-config.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
@@ -16,11 +17,17 @@ export const KEEPING_FORBIDDEN = "the cache policy does not allow cache_shared";
 
 /** Returns null unless the client shows a snapshot, has cache_shared, and may use it. */
 export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | null {
-  const { config, log } = job;
-  const { namespaces, policy, settings, session } = basis;
+  const { config, credentials, former, kept, log } = job;
+  const { namespaces, policy, settings, session, updateKeys } = basis;
   const { snapshot } = config;
   const [address] = namespaces === "all" || namespaces.length > 1 ? [] : namespaces;
-  if (config.cacheShared == null || snapshot === null || address === undefined) return null;
+  if (config.cacheShared == null) return null;
+  if (address === undefined && credentials.grant !== undefined) {
+    const message = "cache_shared is not used, because the mount shows several namespaces; choose one of the grant with --namespace";
+    log.warn({}, message);
+    warnAtStartup(message);
+  }
+  if (snapshot === null || address === undefined) return null;
   if (policy.wipe_required === true) {
     log.warn({}, `${KEEPING_FORBIDDEN}: datasets end with this mount`);
     warnAtStartup(`${KEEPING_FORBIDDEN}: datasets end with this mount; see: kiseki policy show-effective`);
@@ -31,8 +38,18 @@ export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | 
     origin: () => originOf(job, session, address, snapshot),
     maxBytes: settings.cacheL2MaxBytes,
     directoryMaxBytes: (bytes) => Math.min(nodeCacheLimitBytes(policy, bytes), config.cacheDirMaxBytes ?? Number.POSITIVE_INFINITY),
-    ttlMs: config.cacheSharedTtlMs ?? KEPT_TTL_MS,
+    ttl: { ms: config.cacheSharedTtlMs ?? KEPT_TTL_MS, isGiven: config.isCacheSharedTtlGiven === true },
+    fetchKeys: async () => updateKeys((await session.node.call("keyList", {})).response.keys),
+    formerHolds: async () => (former == null ? [] : await former.heldPools()),
+    noteHolds: (ids) => kept?.keepHeldPools(ids),
   };
+}
+
+/** Holds the kept pools of a crashed process while its successor waits for a node. A live process still holds them itself. */
+export async function holdPoolsOfCrashed({ config, former }: ClientJob): Promise<Disposable | null> {
+  return config.cacheShared == null || former?.alive !== null
+    ? null
+    : holdInBackground(config.cacheShared, (await former.heldPools()) ?? []);
 }
 
 async function originOf({ credentials }: ClientJob, { node, link }: NodeSession, address: string, name: string): Promise<Origin | null> {
@@ -47,7 +64,7 @@ async function originOf({ credentials }: ClientJob, { node, link }: NodeSession,
 /** Deletes this user's kept pools of a shredded tenant, or of one deleted namespace. Never rejects. */
 export async function deleteKeptPools({ config, credentials: { cluster, tenant }, log }: ClientJob, namespace?: string): Promise<void> {
   try {
-    const pools = await deletePoolsOf({ cluster, tenant, ...(namespace !== undefined && { namespace }) }, config.cacheShared ?? null);
+    const pools = await deleteGone({ cluster, tenant, ...(namespace !== undefined && { namespace }) }, config.cacheShared ?? null);
     if (pools > 0) log.info({ pools }, "deleted the kept pools of data that no longer exists");
   } catch (err) {
     log.warn({ err }, "cannot delete the kept pools of data that no longer exists; use kiseki stage --delete-kept");

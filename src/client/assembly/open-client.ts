@@ -29,7 +29,7 @@ import type { CacheBasis } from "./cache-basis.ts";
 import type { ClientJob, FormerClient } from "./client-job.ts";
 import { findSnapshot } from "./find-snapshot.ts";
 import { fitToMemory } from "./fit-to-memory.ts";
-import { deleteKeptPools } from "./kept-settings.ts";
+import { deleteKeptPools, holdPoolsOfCrashed } from "./kept-settings.ts";
 import { watchExpiry } from "./keys/certificate-expiry.ts";
 import { withMigrateCommand } from "./migrate-command.ts";
 import { NamespaceNames } from "./namespace-names.ts";
@@ -76,6 +76,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     await closeAll(opened);
   };
   try {
+    using _held = await holdPoolsOfCrashed(job);
     const hello = await session.connect();
     const basis = await openBasis(job, user, { session, hasNode: hello !== null }, opened);
     const caches = await openCaches(job, { user, hooks: stagingHooks }, basis, opened);

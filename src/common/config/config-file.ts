@@ -93,10 +93,10 @@ function entriesIn(path: string): [key: string, value: unknown][] {
   return Object.entries(parseToml(path, text));
 }
 
-/** The cache_dir of each file as it is written, with its $USER, $UID or ~. @throws ConfigError */
-export function cacheDirTemplates(): string[] {
+/** The directory that each file has for an option, as it is written, with its $USER, $UID or ~. @throws ConfigError */
+export function directoryTemplates(name: "cache_dir" | "cache_shared"): string[] {
   const entries = configDirectories().flatMap((directory) => entriesIn(join(directory, "config.toml")));
-  return entries.filter(([key]) => key.replaceAll("-", "_") === "cache_dir").map(([, value]) => String(value));
+  return entries.filter(([key]) => key.replaceAll("-", "_") === name).map(([, value]) => String(value));
 }
 
 /** A layer with one option from the strongest file that has it. The files' other keys are not validated. @throws ConfigError */

@@ -5,11 +5,13 @@ import { homeDirectory } from "#common/process/home-directory.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { ConfigError } from "./config-error.ts";
 
+export const SITE_DIRECTORY = "/etc/kiseki";
+
 /** The user's configuration directory, then the site's. */
 export function configDirectories(): string[] {
   const home = homeDirectory();
   const own = process.env.XDG_CONFIG_HOME || (home === null ? null : join(home, ".config"));
-  return [...(own === null ? [] : [join(own, "kiseki")]), "/etc/kiseki"];
+  return [...(own === null ? [] : [join(own, "kiseki")]), SITE_DIRECTORY];
 }
 
 /** TENANT.json in the first of the configuration directories that has it. @throws ConfigError when neither does. */

@@ -2,7 +2,7 @@
  * Moves disk space between the pools of one cache directory. Only a pool's own process can evict its chunks, so the others ask it to.
  *
  *     staging      may take all unpinned data of the other pools
- *     insertion    may take unpinned data of a larger pool, until both are of equal size
+ *     insertion    takes its user's unused kept pools, and then unpinned data of a larger pool, until both are of equal size
  *
  * Pinned and staged data never yields. Neither does a pool whose process hangs, or is of a release before 0.5.0.
  *
@@ -12,6 +12,7 @@
 import { pollUntil } from "#common/async/poll.ts";
 import { BLOCK_BYTES, MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
+import { LAYOUT_BYTES } from "../pool/pool.ts";
 import { bytesOnDisk, type Space } from "../pool/space.ts";
 import type { DiskChunks } from "./disk-chunks.ts";
 
@@ -43,6 +44,8 @@ export interface SpaceSharingParts {
   readonly index: ChunkIndex;
   readonly chunks: DiskChunks;
   readonly ask: AskPool;
+  /** Frees bytes of the filesystem by deleting unused kept pools. Resolves to whether it has deleted any. */
+  readonly evictKept: ((bytes: number) => Promise<boolean>) | undefined;
   /** Whether this process may change its pool now. */
   readonly canWrite: () => boolean;
 }
@@ -100,12 +103,12 @@ export class SpaceSharing {
     return results.some(({ freedBytes }) => freedBytes > 0);
   }
 
-  /** Call it when an insertion of `bytes` finds no space. Later insertions get what a larger pool yields. */
-  claimShare(bytes: number): void {
+  /** Call it when an insertion of `bytes` finds no space. Later insertions get what others yield. Pinned ones take only kept pools. */
+  claimShare(bytes: number, isPinned: boolean): void {
     const { space } = this.#parts;
     if (performance.now() < this.#nextClaimAtMs || !space.mayInsert(bytes)) return;
     this.#nextClaimAtMs = Number.POSITIVE_INFINITY;
-    void this.#claim(bytes)
+    void this.#claim(bytes, isPinned)
       // The cache directory is gone or its disk fails, which writes report.
       .catch(() => false)
       .then((hasGained) => {
@@ -113,10 +116,13 @@ export class SpaceSharing {
       });
   }
 
-  async #claim(bytes: number): Promise<boolean> {
-    const { space, ask } = this.#parts;
-    const { missingBytes, others } = await space.shortage(bytes + space.slabBytes);
+  async #claim(bytes: number, isPinned: boolean): Promise<boolean> {
+    const { space, ask, evictKept } = this.#parts;
+    const { missingBytes, others, isAtLimit } = await space.shortage(bytes + space.slabBytes + (space.hasLayout ? 0 : LAYOUT_BYTES));
     if (missingBytes <= 0) return true;
+    // Free space does not help a cache_dir that has reached its limit.
+    if (!isAtLimit && (await evictKept?.(missingBytes)) === true) return true;
+    if (isPinned) return false;
     const ownBytes = space.usedBytes;
     for (const { path, reservedBytes } of others.sort((a, b) => b.reservedBytes - a.reservedBytes)) {
       if (reservedBytes - ownBytes <= reservedBytes * EQUAL_PART) break;

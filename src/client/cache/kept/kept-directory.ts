@@ -5,29 +5,32 @@
  *         <id>/            a kept pool: kept-record.ts
  *         <id>.report      see kept-health.ts
  *         build/           an ordinary cache directory with the pools that are being filled, and their locks (staging/kept/dataset-lock.ts)
- *             .deleted/    the pools that are being deleted
+ *             .deleted/    the pools that are being deleted: kept-deletion.ts
+ *             ttl          the last cache_shared_ttl that was given for this directory, in milliseconds
  *
  * A pool enters and leaves the directory by a rename under build/node.lock.
  */
-import { constants, existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
-import { chmod, lstat, mkdir, readdir, realpath, rm, stat, truncate, writeFile } from "node:fs/promises";
+import { constants, existsSync, readdirSync, renameSync } from "node:fs";
+import { chmod, lstat, mkdir, readdir, readlink, realpath, rename, rm, stat, symlink, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { syncPathInBackground } from "#common/process/replace-file.ts";
-import { CacheDirectory, KEPT_BUILD } from "../pool/cache-directory.ts";
+import { CacheDirectory, KEPT_BUILD, NODE_LOCK } from "../pool/cache-directory.ts";
 import { CacheDirectoryError } from "../pool/cache-error.ts";
 import type { Pool } from "../pool/pool.ts";
 import { POOL_KEY_FILE } from "../pool/pool-key.ts";
 import { lockPath } from "../pool/pool-record.ts";
 import { readReserved } from "../pool/space.ts";
-import { zeroizeFiles } from "../pool/zeroize.ts";
-import { acceptReports, healthOf, REPORT_SUFFIX } from "./kept-health.ts";
+import { acceptReports, healthOf } from "./kept-health.ts";
+import { isFitForPools, isPool, KEPT_ID_PATTERN } from "./kept-proof.ts";
 import { currentBoot, type KeptRecord, RECORD_FILE, type RecordHead, readRecord } from "./kept-record.ts";
 import { reasonToDistrust } from "./kept-trust.ts";
-import { holdersOf, lastUseMs, noteUse, USE_LOCK, usersOf } from "./kept-users.ts";
+import { holdersOf, lastUseMs, usersOf } from "./kept-users.ts";
 
-const DELETED = ".deleted";
-export const KEPT_ID_PATTERN = /^[0-9a-f]{32}$/;
+export { KEPT_ID_PATTERN };
+
+/** A symbolic link, which needs no free block and is replaced at once. */
+const TTL_LINK = "ttl";
 const GROUP_OR_OTHERS_READ = constants.S_IRGRP | constants.S_IROTH;
 
 /** "unfinished": it is being staged, or the next staging resumes it. "unknown": it is of another format. */
@@ -45,10 +48,19 @@ export interface KeptEntry {
   readonly users: readonly string[];
 }
 
+/** cache_shared_ttl, as one process has it. */
+export interface KeptTtl {
+  readonly ms: number;
+  /** False for the default and for the site's config.toml, which yield to the time that was given for a directory. */
+  readonly isGiven: boolean;
+}
+
 export class KeptDirectory implements Disposable {
   /** The absolute path, without symbolic links. */
   readonly path: string;
   readonly build: CacheDirectory;
+  /** The sizes of finished pools, which never change. A staging adds them up for each reservation. */
+  readonly #sizes = new Map<string, number>();
 
   private constructor(path: string) {
     this.path = path;
@@ -71,11 +83,14 @@ export class KeptDirectory implements Disposable {
     if (!(await isOwnWritable(real))) return null;
     const reason = await reasonToDistrust(real);
     if (reason !== null) throw refused(reason, "choose a directory that only you and root can change");
-    const names = await readdir(real);
-    if (!names.includes(KEPT_BUILD) && names.some((name) => name !== "lost+found"))
-      throw refused("has other files", "choose a new or empty directory");
+    if (!isFitForPools(real)) throw refused("has other files", "choose a new or empty directory");
     const directory = new KeptDirectory(real);
     await chmod(real, (await stat(real)).mode & 0o7777 & ~GROUP_OR_OTHERS_READ);
+    if (!existsSync(join(directory.build.path, NODE_LOCK))) {
+      // The lock and this mode prove whose the directory is, so they come before any other file.
+      await chmod(directory.build.path, 0o700);
+      await directory.build.withNodeLock(() => undefined);
+    }
     return directory;
   }
 
@@ -83,7 +98,7 @@ export class KeptDirectory implements Disposable {
   static async existing(path: string): Promise<KeptDirectory | null> {
     const real = await realpath(path).catch(() => null);
     const isOwn = real !== null && (await isOwnWritable(real)) && (await isOwnWritable(join(real, KEPT_BUILD)).catch(() => false));
-    return isOwn && (await reasonToDistrust(real)) === null ? new KeptDirectory(real) : null;
+    return isOwn && (await reasonToDistrust(real)) === null && isFitForPools(real) ? new KeptDirectory(real) : null;
   }
 
   #finished(): string[] {
@@ -94,27 +109,41 @@ export class KeptDirectory implements Disposable {
 
   /** The size of the finished pools. `build` counts the others. */
   get finishedBytes(): number {
-    return this.#finished().reduce((sum, path) => sum + readReserved(path).reservedBytes, 0);
+    const sizeOf = (path: string): number => (isPool(path) ? readReserved(path).reservedBytes : 0);
+    return this.#finished().reduce((sum, path) => sum + this.#sizes.getOrInsertComputed(path, sizeOf), 0);
   }
 
   #isFinished(poolPath: string): boolean {
     return dirname(poolPath) === this.path;
   }
 
-  #usersOf(poolPath: string, held: DisposableStack): string[] {
+  /** Describes a pool's users. If there is none, `held` keeps new ones out. */
+  usersOf(poolPath: string, held: DisposableStack): string[] {
     return this.#isFinished(poolPath) ? usersOf(poolPath, held) : holdersOf(lockPath(poolPath), held);
   }
 
-  /** All pools, in the order of their eviction: corrupt ones first, and then the one that was used longest ago. */
+  /** The paths that have the name of a finished or unfinished pool. */
+  paths(): string[] {
+    return [...this.#finished(), ...this.build.pools().map((pool) => pool.path)];
+  }
+
+  /** Returns null unless there is a pool at one of paths(). */
+  async describe(path: string): Promise<KeptEntry | null> {
+    if (!isPool(path)) return null;
+    const { head, record } = await readRecord(path);
+    const state = await this.#stateOf(path, head, record);
+    using held = new DisposableStack();
+    const users = this.usersOf(path, held);
+    const entry = { id: basename(path), path, state, head, record, users, bytes: readReserved(path).reservedBytes };
+    return isPool(path) ? { ...entry, lastUseMs: users.length > 0 ? Date.now() : lastUseMs(path) } : null;
+  }
+
+  /** All pools: corrupt ones first, and then the one that was used longest ago. */
   async list(): Promise<KeptEntry[]> {
     const entries: KeptEntry[] = [];
-    for (const path of [...this.#finished(), ...this.build.pools().map((pool) => pool.path)]) {
-      const { head, record } = await readRecord(path);
-      const state = await this.#stateOf(path, head, record);
-      using held = new DisposableStack();
-      const users = this.#usersOf(path, held);
-      const entry = { id: basename(path), path, state, head, record, users, bytes: readReserved(path).reservedBytes };
-      if (existsSync(path)) entries.push({ ...entry, lastUseMs: users.length > 0 ? Date.now() : lastUseMs(path) });
+    for (const path of this.paths()) {
+      const entry = await this.describe(path);
+      if (entry !== null) entries.push(entry);
     }
     return entries.sort((a, b) => Number(b.state === "corrupt") - Number(a.state === "corrupt") || a.lastUseMs - b.lastUseMs);
   }
@@ -151,79 +180,25 @@ export class KeptDirectory implements Disposable {
     return isPublished ? path : null;
   }
 
-  /** Deletes a pool. Resolves to its users, which keep it unless `isForced`. */
-  async delete(poolPath: string, isForced = false): Promise<readonly string[]> {
-    const users = await this.build.withNodeLock(() => {
-      using held = new DisposableStack();
-      const users = isForced ? [] : this.#usersOf(poolPath, held);
-      if (users.length === 0) this.#retire(poolPath);
-      return users;
-    });
-    await this.#purge();
-    return users;
+  /** How long an unused pool stays, for a process with this setting. */
+  async ttlMs({ ms, isGiven }: KeptTtl): Promise<number> {
+    return isGiven ? ms : ((await this.#recordedTtlMs()) ?? ms);
   }
 
-  /** Deletes unused pools in the order of list() until `bytes` are free, but none if all of them are too few. Resolves to the deleted. */
-  async evict(bytes: number): Promise<KeptEntry[]> {
-    await this.#purge();
-    const entries = await this.list();
-    const victims = await this.build.withNodeLock(() => {
-      using held = new DisposableStack();
-      const unused: KeptEntry[] = [];
-      let missingBytes = bytes;
-      for (const entry of entries) {
-        if (missingBytes <= 0 || !existsSync(entry.path) || this.#usersOf(entry.path, held).length > 0) continue;
-        unused.push(entry);
-        missingBytes -= entry.bytes;
-      }
-      if (missingBytes > 0) return [];
-      for (const { path } of unused) this.#retire(path);
-      return unused;
-    });
-    await this.#purge();
-    return victims;
+  async #recordedTtlMs(): Promise<number | null> {
+    const text = await readlink(join(this.build.path, TTL_LINK)).catch((error) =>
+      codeOf(error) === "ENOENT" ? "" : Promise.reject(error),
+    );
+    return /^\d+$/.test(text) ? Number(text) : null;
   }
 
-  /** Whether a scrub deletes the pool. */
-  static isDue({ users, state, lastUseMs }: KeptEntry, ttlMs: number): boolean {
-    return users.length === 0 && (state === "corrupt" || Date.now() - lastUseMs >= ttlMs);
-  }
-
-  /** Deletes the unused pools that are corrupt, or were last used `ttlMs` ago, and what crashes have left. Resolves to those pools. */
-  async expire(ttlMs: number): Promise<KeptEntry[]> {
-    const deleted: KeptEntry[] = [];
-    for (const entry of await this.list()) {
-      // Other users cannot record their use.
-      if (entry.users.length > 0) await noteUse(entry.path);
-      else if (KeptDirectory.isDue(entry, ttlMs) && (await this.delete(entry.path)).length === 0) deleted.push(entry);
-    }
-    await this.build.withNodeLock(() => {
-      for (const name of readdirSync(this.path).filter((name) => name.endsWith(REPORT_SUFFIX)))
-        if (!existsSync(join(this.path, basename(name, REPORT_SUFFIX)))) rmSync(join(this.path, name), { force: true });
-    });
-    await this.#purge();
-    return deleted;
-  }
-
-  /** Takes a pool out of use. Call it under the lock. */
-  #retire(poolPath: string): void {
-    if (!existsSync(poolPath)) return;
-    const retired = join(this.build.path, DELETED, crypto.randomUUID());
-    mkdirSync(dirname(retired), { recursive: true, mode: 0o700 });
-    renameSync(poolPath, retired);
-    rmSync(join(retired, USE_LOCK), { force: true });
-    rmSync(poolPath + REPORT_SUFFIX, { force: true });
-  }
-
-  /** Destroys the keys of the retired pools, and frees their space. Their data is ciphertext, and is not overwritten. */
-  async #purge(): Promise<void> {
-    const top = join(this.build.path, DELETED);
-    for (const name of await readdir(top).catch(ifMissing([]))) {
-      const pool = join(top, name);
-      await zeroizeFiles([join(pool, POOL_KEY_FILE)]);
-      await emptyFiles(pool);
-      await rm(pool, { recursive: true, force: true, maxRetries: 3 });
-    }
+  /** Records a time for the processes that are given none, such as the scrub of root's timer. */
+  async recordTtl(ms: number): Promise<void> {
+    const rounded = Math.round(ms);
+    if ((await this.#recordedTtlMs()) === rounded) return;
+    const next = join(this.build.path, `${TTL_LINK}.${crypto.randomUUID()}`);
+    await symlink(String(rounded), next);
+    await rename(next, join(this.build.path, TTL_LINK));
   }
 
   [Symbol.dispose](): void {
@@ -234,21 +209,4 @@ export class KeptDirectory implements Disposable {
 async function isOwnWritable(path: string): Promise<boolean> {
   const { uid, mode } = await stat(path);
   return uid === process.geteuid?.() && (mode & constants.S_IWUSR) !== 0;
-}
-
-/** An unlinked file would keep its space for as long as a former reader has it open. */
-async function emptyFiles(directory: string): Promise<void> {
-  for (const entry of await readdir(directory, { withFileTypes: true }).catch(ifMissing([]))) {
-    const path = join(directory, entry.name);
-    if (entry.isDirectory()) await emptyFiles(path);
-    else if (entry.isFile()) await truncate(path).catch(ifMissing(undefined));
-  }
-}
-
-/** Another process may be deleting the same pool. */
-function ifMissing<T>(result: T): (error: unknown) => T {
-  return (error) => {
-    if (codeOf(error) !== "ENOENT") throw error;
-    return result;
-  };
 }

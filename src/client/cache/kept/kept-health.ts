@@ -2,7 +2,7 @@
  * Whether a kept pool can be trusted to be whole. Other users may not change a pool, so a reader that meets a fault only reports it: it
  * writes into the FIFO `<id>.report` beside the pool. That sets the FIFO's mtime and stores nothing. The owner then verifies the pool.
  */
-import { chmodSync, constants, createReadStream, rmSync, utimesSync } from "node:fs";
+import { chmodSync, constants, createReadStream, existsSync, rmSync, utimesSync } from "node:fs";
 import { lstat, open, readdir, utimes, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
@@ -42,6 +42,10 @@ export function clearReport(poolPath: string): Promise<void> {
 
 export function markCorrupt(poolPath: string): Promise<void> {
   return writeFile(join(poolPath, CORRUPT_FILE), "");
+}
+
+export function isMarkedCorrupt(poolPath: string): boolean {
+  return existsSync(join(poolPath, CORRUPT_FILE));
 }
 
 /** It reads no data, and a pool has a pack for each 4 GiB, so the number of the dataset's files does not matter. */

@@ -64,6 +64,11 @@ export function isFrom(record: KeptRecord, origin: Origin): boolean {
   return Bun.deepEquals(originSchema.parse(record), origin);
 }
 
+/** Whether the pool is from any snapshot of the origin's namespace. */
+export function isOfNamespace(record: KeptRecord, origin: Origin): boolean {
+  return isFrom(record, { ...origin, snapshot: record.snapshot });
+}
+
 export function currentBoot(): Promise<string> {
   return readFile("/proc/sys/kernel/random/boot_id", "utf8").then((text) => text.trim());
 }

@@ -103,6 +103,17 @@ export class PoolHold {
   }
 }
 
+/** Holds pools without opening them, which needs a node. One that cannot be held was deleted, or fails again when it is opened. */
+export function holdInBackground(directory: string, ids: Iterable<string>): Disposable {
+  const hold = async (id: string): Promise<PoolHold> => {
+    const opened = await PoolHold.open(join(directory, id));
+    await opened.take();
+    return opened;
+  };
+  const holds = Array.from(ids, (id) => hold(id).catch(() => null));
+  return { [Symbol.dispose]: () => void Promise.allSettled(holds.splice(0).map(async (each) => await (await each)?.close())) };
+}
+
 /** Describes a pool's users. If there is none, its locks stay taken until `held` is disposed. For the owner. @throws a system error */
 export function usersOf(poolPath: string, held: DisposableStack): string[] {
   const lentUntilMs = lstatSync(join(poolPath, LENT_LOCK), { throwIfNoEntry: false })?.mtimeMs ?? 0;
@@ -123,7 +134,8 @@ export function holdersOf(path: string, held: DisposableStack): string[] {
 function lockersOf(fd: number): number[] {
   const file = statAt(fd, "");
   const pids = new Set<number>();
-  for (const line of readFileSync("/proc/locks", "latin1").split("\n")) {
+  // A job with many shards has a lock for each, so only the lines with this inode are parsed.
+  for (const line of readFileSync("/proc/locks", "latin1").match(new RegExp(`^.*:${file?.ino} `, "gm")) ?? []) {
     const [, pid, major = "", minor = "", ino] = /^\d+: FLOCK +\w+ +\w+ +([1-9]\d*) (\w+):(\w+):(\d+) /.exec(line) ?? [];
     if (ino === String(file?.ino) && `${Number.parseInt(major, 16)}:${Number.parseInt(minor, 16)}` === file?.device) pids.add(Number(pid));
   }

@@ -36,6 +36,8 @@ import { zeroizeFiles } from "./zeroize.ts";
 
 /** Chunks are spread over this many directories, by the first byte of their ids. */
 export const CHUNK_DIRECTORIES = 256;
+/** The space of those directories, which a pool that began on a full disk still lacks. */
+export const LAYOUT_BYTES = CHUNK_DIRECTORIES * bytesOnDisk(1);
 
 /** How long to retry before a pool counts as in use. A dry-run scrub holds the lock for an instant. */
 const LOCK_TIMEOUT_MS = 250;

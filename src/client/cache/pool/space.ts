@@ -250,11 +250,12 @@ export class Space implements Disposable {
     this.#hold = { bytes, untilMs: performance.now() + ms };
   }
 
-  /** What the other pools must free before `bytes` can be reserved. @throws a system error */
-  async shortage(bytes: number): Promise<{ missingBytes: number; others: OtherPool[] }> {
+  /** What the other pools must free before `bytes` can be reserved. `isAtLimit`: the directory's limit forbids them. @throws a system error */
+  async shortage(bytes: number): Promise<{ missingBytes: number; others: OtherPool[]; isAtLimit: boolean }> {
     const others = await this.#otherPoolsInBackground();
-    const headroom = this.#sharedHeadroom(sumOf(others), filesystemOf(await statfs(this.#directory.path)));
-    return { missingBytes: bytes - this.#free - headroom, others };
+    const [sum, filesystem] = [sumOf(others), filesystemOf(await statfs(this.#directory.path))];
+    const isAtLimit = sum.reservedBytes + this.usedBytes + bytes > this.#nodeLimitBytes(filesystem.totalBytes);
+    return { missingBytes: bytes - this.#free - this.#sharedHeadroom(sum, filesystem), others, isAtLimit };
   }
 
   /** What the filesystem must get free before `bytes` can be reserved. 0: nothing, or a limit forbids them anyway. @throws a system error */

@@ -32,8 +32,8 @@ export function claimPathIn(poolPath: string): string {
 }
 
 export interface Claimant {
-  /** Reserves the claim's bytes of the pool's space. Returns false if they do not fit. */
-  reserve(mayEvict: boolean): Promise<boolean>;
+  /** Reserves bytes of the pool's space. Returns false if they do not fit. */
+  reserve(bytes: number, mayEvict: boolean): Promise<boolean>;
   /** Releases other reservations until the next reserve(), so that runs that wait do not block each other. */
   releaseSpare(): void;
 }
@@ -57,15 +57,16 @@ export class ClaimedSpace implements AsyncDisposable {
     this.#space = space;
   }
 
-  /** Returns false if they do not fit. @throws the signal's reason, a system error */
+  /** Extends the claim to `bytes`. Returns false, and claims nothing, if they do not fit. @throws the signal's reason, a system error */
   async obtain(bytes: number, claimant: Claimant, signal: AbortSignal): Promise<boolean> {
-    if (bytes === 0) return true;
+    if (bytes <= this.#heldBytes + this.#pendingBytes) return true;
     this.#stepBytes = Math.min(STEP_MAX_BYTES, Math.max(STEP_MIN_BYTES, bytesOnDisk(bytes / STEP_PART)));
     for (let tries = 1; ; tries++) {
+      const missingBytes = bytes - this.#heldBytes - this.#pendingBytes;
       // A pool that hangs delays each eviction, and the attempts in between wait only for other claims to end.
-      const isReserved = await claimant.reserve(tries === 1 || tries === TRIES_MAX);
+      const isReserved = await claimant.reserve(missingBytes, tries === 1 || tries === TRIES_MAX);
       const startedMs = performance.now();
-      if (isReserved && (await this.#hold(bytes, signal))) return true;
+      if (isReserved && (await this.#hold(missingBytes, signal))) return true;
       await this.#giveBack();
       if (tries === TRIES_MAX || !(await this.#space.fitsAlone(bytes))) return false;
       claimant.releaseSpare();
@@ -77,8 +78,8 @@ export class ClaimedSpace implements AsyncDisposable {
 
   /** Puts reserved bytes on the disk, as far as its filesystem can. Returns false if another process has taken the space meanwhile. */
   async #hold(bytes: number, signal: AbortSignal): Promise<boolean> {
-    this.#pendingBytes = bytes;
-    const file = await open(this.#path, "w", 0o600);
+    this.#pendingBytes += bytes;
+    const file = this.#file ?? (await open(this.#path, "w", 0o600));
     this.#file = file;
     if (!this.#staysLinked) await rm(this.#path, { force: true });
     while ((await writableBytesAt(dirname(this.#path))) >= this.#pendingBytes) {

@@ -8,16 +8,17 @@ import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
 import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
 import { StagingError } from "#client/cache/disk/staging-error.ts";
+import { deleteAbandoned, evict, evictOnDiskOf } from "#client/cache/kept/kept-deletion.ts";
 import type { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { partsOf } from "#client/cache/kept/kept-health.ts";
 import { currentBoot, isFrom, KEPT_FORMAT, type Origin, RECORD_FILE } from "#client/cache/kept/kept-record.ts";
 import { createLocks, PoolHold } from "#client/cache/kept/kept-users.ts";
-import { evictOnDiskOf } from "#client/cache/kept/own-directories.ts";
-import { CHUNK_DIRECTORIES, Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
+import { LAYOUT_BYTES, Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
 import { POOL_KEY_FILE } from "#client/cache/pool/pool-key.ts";
-import { bytesOnDisk, type SpaceLimits } from "#client/cache/pool/space.ts";
+import type { SpaceLimits } from "#client/cache/pool/space.ts";
 import { wrapPoolKey } from "#client/cache/pool/stored-key.ts";
 import { pollUntil } from "#common/async/poll.ts";
+import { DiskStallError } from "#common/process/system/stall-watch.ts";
 import { Canonical } from "../canonical/canonical.ts";
 import { PoolFiles } from "../data/pool-files.ts";
 import { verifyData } from "../data/verify.ts";
@@ -33,10 +34,9 @@ import type { StageProgress } from "../reports.ts";
 import type { DatasetLock } from "./dataset-lock.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 import { unlockKept } from "./kept-pool.ts";
+import type { SourcePools } from "./source-pools.ts";
 import { arePacksIntact, readAllRecords } from "./verify-kept.ts";
 
-/** The directories of a pool, which one that began on a full disk still lacks. */
-const LAYOUT_BYTES = CHUNK_DIRECTORIES * bytesOnDisk(1);
 /** A process that has lost its lock and still runs leaves its pool within this time. */
 const LEAVE_WAIT = { everyMs: 100, timeoutMs: 3_000 };
 
@@ -45,6 +45,7 @@ export interface FillJob {
   readonly origin: Origin;
   readonly name: DatasetName;
   readonly lock: DatasetLock;
+  readonly sources: SourcePools;
   readonly signal: AbortSignal;
   readonly onProgress: (progress: StageProgress) => void;
 }
@@ -95,20 +96,23 @@ export class Fill {
       return null;
     } catch (error) {
       await hold?.close();
+      // A stager of 0.9.0 does not wait for this lock, and deletes the pool. Its own pool then serves this job too.
+      if (!existsSync(pool.path) && !signal.aborted) return null;
       // Unlike a timeout or an outage, these would fail the next attempt too.
       isHopeless = error instanceof StagingError || error instanceof ManifestError || error instanceof SQLiteError;
       throw error;
     } finally {
-      if (isHopeless) await directory.delete(pool.path, true).catch(() => undefined);
+      if (isHopeless) await deleteAbandoned(directory, pool.path, lock).catch(() => undefined);
       await pool.close({ wipe: false });
     }
   }
 
   /** Adopts the unfinished pool of this dataset. One that cannot be resumed is deleted, even if a suspended process still has it. */
   async #resumed(): Promise<Pool | null> {
-    const { directory, origin, name, signal } = this.#job;
-    for (const { id, path, state, record } of await directory.list()) {
-      if (state !== "unfinished" || record === null || !isFrom(record, origin)) continue;
+    const { directory, origin, name, lock, signal } = this.#job;
+    for (const { id, path } of directory.build.pools()) {
+      const { state, record } = (await directory.describe(path)) ?? {};
+      if (state !== "unfinished" || record == null || !isFrom(record, origin)) continue;
       const key = await unlockKept(path, this.#options.keys).catch(() => null);
       if (key === null) continue;
       const manifest = join(path, "staging", datasetId(name, key));
@@ -121,7 +125,7 @@ export class Fill {
           await createLocks(path);
           return pool;
         }
-        if (!signal.aborted) await directory.delete(path, true);
+        if (!signal.aborted) await deleteAbandoned(directory, path, lock);
       }
       key.fill(0);
     }
@@ -170,20 +174,21 @@ export class Fill {
   /** Completes and closes the manifest. */
   async #fetch(pool: Pool, manifest: Manifest): Promise<void> {
     const { node, keys, arena, get, getTimeoutMs, mount, log } = this.#options;
-    const { origin, name, signal, onProgress } = this.#job;
+    const { origin, name, sources, signal, onProgress } = this.#job;
     const own = new DiskCache({ pool, mode: "pinned", arena, askPool: async () => NOTHING_YIELDED, log });
     const freeSpace = (bytes: number): Promise<boolean> => this.#freeSpace(pool, bytes);
-    const manifestSpace = new ManifestSpace(manifest.file, pool.space, freeSpace);
+    const manifestSpace = new ManifestSpace(manifest.file, pool.space);
     const { id, filesPath } = pool;
     manifest.kept = { id, filesPath, key: pool.key as Uint8Array, protection: own.protection, isHeld: true, hold() {}, report() {} };
+    own.readStagedFrom(sources);
     // The blocks that the mount has read come from its own pool.
     const local = mount?.disk ?? own;
     const disk: FetchDisk = {
       protection: own.protection,
       protect: (runs) => own.protect(runs),
       arrivals: local.arrivals,
-      has: (...block) => local.has(...block),
-      read: (...block) => local.read(...block),
+      has: (...block) => own.has(...block) || local.has(...block),
+      read: async (...block) => (await own.read(...block)) || (await local.read(...block)),
       discard: (ref) => local.discard(ref),
       closeStaged: (path) => local.closeStaged(path),
     };
@@ -195,9 +200,15 @@ export class Fill {
       mount?.serveChunksOf(manifest);
     };
     try {
-      const sources = { get, getTimeoutMs, previous: null, complete: [], mounted: null };
+      const inputs = { get, getTimeoutMs, sources, previous: null, complete: [], mounted: null };
       const space = { space: pool.space, manifestSpace, freeSpace, claimPath: claimPathIn(pool.path) };
-      await new StageRun({ ...common, ...sources, ...space, disk, discard, verifyReused, onProgress }).run();
+      const run = (): Promise<void> => new StageRun({ ...common, ...inputs, ...space, disk, discard, verifyReused, onProgress }).run();
+      await run().catch((error: unknown) => {
+        if (!(error instanceof DiskStallError)) throw error;
+        // A read of another pool hangs, and may still write into its cells. So the run is resumed, without those pools.
+        sources[Symbol.dispose]();
+        return run();
+      });
       manifest.complete(new Date().toISOString());
       manifest.checkpoint();
     } finally {
@@ -209,7 +220,7 @@ export class Fill {
 
   /** Takes the space of unpinned data in the mount's cache_dir, and then that of unused kept pools. */
   async #freeSpace(pool: Pool, bytes: number): Promise<boolean> {
-    const { directory } = this.#job;
+    const { directory, sources } = this.#job;
     const { mount, log } = this.#options;
     const { space } = pool;
     if (space.usedBytes + bytes > space.maxBytes) return false;
@@ -218,8 +229,9 @@ export class Fill {
     for (;;) {
       const { missingBytes } = await space.shortage(bytes + (space.hasLayout ? 0 : LAYOUT_BYTES));
       if (missingBytes <= 0) return true;
-      let deleted = await directory.evict(missingBytes);
-      if (deleted.length === 0) deleted = await evictOnDiskOf(directory.path, await space.filesystemShortage(bytes), null);
+      let deleted = await evict(directory, missingBytes, sources.spared);
+      if (deleted.length === 0)
+        deleted = await evictOnDiskOf(directory.path, await space.filesystemShortage(bytes), directory.path, sources.spared);
       if (deleted.length === 0) return false;
       log.info({ pools: deleted.length }, "deleted unused kept pools for their space");
     }

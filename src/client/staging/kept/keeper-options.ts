@@ -1,5 +1,6 @@
 /** The parts of a client that kept pools use. */
 import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { KeptTtl } from "#client/cache/kept/kept-directory.ts";
 import type { Origin } from "#client/cache/kept/kept-record.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
@@ -18,7 +19,13 @@ export interface KeptSettings {
   /** The limit of all pools together, for a filesystem of this size. */
   readonly directoryMaxBytes: (filesystemBytes: number) => number;
   /** How long an unused pool is kept. */
-  readonly ttlMs: number;
+  readonly ttl: KeptTtl;
+  /** Adds the keys of later rotations to the client's ring. @throws NodeError, TransportError */
+  readonly fetchKeys: () => Promise<void>;
+  /** The ids of the pools that the mount has held before its live upgrade or crash. null: they are unknown. */
+  readonly formerHolds: () => Promise<readonly string[] | null>;
+  /** Records those ids for the process that follows a crash. */
+  readonly noteHolds: (ids: readonly string[]) => void;
 }
 
 export interface KeeperOptions {

@@ -1,13 +1,14 @@
 /** Finds the kept pools of the client's snapshot in cache_shared. As the directory's owner, it also adds, verifies and replaces them. */
-import { readdir } from "node:fs/promises";
+import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { CacheCapacityExceeded } from "#client/cache/disk/staging-error.ts";
 import { withoutPoolIds } from "#client/cache/kept/hide-ids.ts";
-import { KEPT_ID_PATTERN, KeptDirectory } from "#client/cache/kept/kept-directory.ts";
+import { deleteUnused, expire } from "#client/cache/kept/kept-deletion.ts";
+import { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { clearReport, markCorrupt, matchChecksums } from "#client/cache/kept/kept-health.ts";
-import { KEPT_FORMAT, type Origin } from "#client/cache/kept/kept-record.ts";
+import { isFrom, KEPT_FORMAT, type Origin } from "#client/cache/kept/kept-record.ts";
 import { noteDirectory } from "#client/cache/kept/own-directories.ts";
-import { KeyLabel } from "#client/crypto/epoch-keys.ts";
+import { FIRST_EPOCH, KeyLabel, type KeyLabelName } from "#client/crypto/epoch-keys.ts";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
@@ -20,10 +21,14 @@ import { DatasetLock } from "./dataset-lock.ts";
 import { Fill } from "./fill.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 import { DeadPoolError, KeptPool } from "./kept-pool.ts";
+import { PoolCatalog, poolEntries } from "./pool-catalog.ts";
+import { SourcePools } from "./source-pools.ts";
 import { arePacksIntact } from "./verify-kept.ts";
 
 /** Errors that say nothing about a pool's data. */
 const PASSING_CODES: readonly unknown[] = ["EMFILE", "ENFILE", "ENOMEM"];
+/** An expiry examines every pool, so the stagings of many shards share one. */
+const EXPIRY_PAUSE_MS = 60_000;
 
 /** An open kept pool. Closing the manifest closes the pool. */
 export interface KeptDataset {
@@ -40,20 +45,26 @@ interface Request extends RunOptions {
 
 export class Keeper {
   readonly #options: KeeperOptions;
+  readonly #catalog: PoolCatalog;
+  #nextExpiryAtMs = 0;
+  #hasWarnedOfOwner = false;
 
   constructor(options: KeeperOptions) {
     this.#options = options;
+    this.#catalog = new PoolCatalog(options.settings.path, options.keys);
   }
 
-  /** Opens all pools of the snapshot. It holds those behind symbolic links, which were put there for this job. */
-  async openAll(): Promise<KeptDataset[]> {
+  /** Opens all pools of the snapshot. It holds the wanted ones, and those behind symbolic links, which were put there for this job. */
+  async openAll(isWanted: (id: string) => boolean): Promise<KeptDataset[]> {
     const origin = await this.#options.settings.origin();
     const opened: KeptDataset[] = [];
     if (origin === null) return opened;
-    for await (const { pool, isLinked } of this.#pools(origin, null)) {
-      const dataset = await this.#read(pool);
+    await this.#warnOfOtherOwner();
+    for (const entry of await poolEntries(this.#options.settings.path)) {
+      const pool = await this.#open(entry.name, origin, null);
+      const dataset = pool && (await this.#read(pool));
       if (dataset === null) continue;
-      if (isLinked) await pool.take();
+      if (entry.isSymbolicLink() || isWanted(entry.name)) await dataset.pool.take();
       opened.push(dataset);
     }
     return opened;
@@ -65,20 +76,21 @@ export class Keeper {
    * @throws StagingError, CacheDirectoryError, the signal's reason, and node, disk or transport errors
    */
   async obtain(name: DatasetName, options: RunOptions): Promise<KeptDataset | null> {
-    const { settings, node } = this.#options;
+    const { settings } = this.#options;
     const origin = await abortable(settings.origin(), options.signal);
     if (origin === null) return null;
     using directory = await KeptDirectory.create(settings.path);
-    if (directory === null) return await this.#find(origin, name, null, (found) => this.#isSound(found, options));
+    if (directory === null) {
+      await this.#warnOfOtherOwner();
+      return await this.#find(origin, name, null, (found) => this.#isSound(found, options));
+    }
     await noteDirectory(directory);
+    if (settings.ttl.isGiven) await directory.recordTtl(settings.ttl.ms);
     const request = { ...options, directory, origin, name };
     const intact = options.verifies ? null : await this.#find(origin, name, directory, async ({ manifest }) => manifest.isIntact);
     for (let found = intact; ; ) {
       if (found !== null) return found;
-      await using lock = await DatasetLock.take(directory.build, this.#lockName(request), {
-        ...options,
-        isConnected: () => node.connected,
-      });
+      await using lock = await this.#lock(request, KeyLabel.name, FIRST_EPOCH);
       found = await this.#obtainLocked(request, lock);
     }
   }
@@ -86,16 +98,22 @@ export class Keeper {
   /** Returns null if another process has taken over. */
   async #obtainLocked(request: Request, lock: DatasetLock): Promise<KeptDataset | null> {
     const { directory, origin, name } = request;
+    const { settings, keys } = this.#options;
     const signal = AbortSignal.any([request.signal, lock.lost]);
     const onProgress = (progress: StageProgress): void => {
       lock.progress = progress;
       request.onProgress(progress);
     };
     try {
+      // The previous holder of the lock may have started after a rotation, and encrypted its pool's key with the new one.
+      await abortable(settings.fetchKeys(), signal);
+      // A stager of 0.9.0 holds a lock of this name.
+      await (await this.#lock({ ...request, signal, onProgress }, KeyLabel.record, keys.newestEpoch))[Symbol.asyncDispose]();
       const found = await this.#find(origin, name, directory, (dataset) => this.#checkAsOwner(dataset, { ...request, signal }));
       if (found !== null) return found;
-      await directory.expire(this.#options.settings.ttlMs);
-      const hold = await new Fill(this.#options, { ...request, lock, signal, onProgress }).run();
+      await this.#expire(directory);
+      using sources = await SourcePools.open(this.#options, await this.#catalog.list(origin), origin, name.inNamespace);
+      const hold = await new Fill(this.#options, { ...request, lock, sources, signal, onProgress }).run();
       if (hold === null) return null;
       const staged = await this.#find(origin, name, directory, async ({ manifest }) => manifest.isIntact).finally(() => hold.close());
       if (staged === null)
@@ -110,13 +128,20 @@ export class Keeper {
     }
   }
 
-  /** A name that all clients of the snapshot derive, and that reveals no path. */
-  #lockName({ origin, name }: Request): string {
-    const { keys } = this.#options;
-    const key = keys.derive(KeyLabel.record, origin.namespace, keys.newestEpoch);
+  /** Takes the dataset's lock. Its name reveals no path, and is the same for all clients of the snapshot that use this key. */
+  #lock(request: Request, label: KeyLabelName, epoch: number): Promise<DatasetLock> {
+    const { directory, origin, name } = request;
+    const { keys, node } = this.#options;
+    const key = keys.derive(label, origin.namespace, epoch);
     const id = datasetId({ namespace: JSON.stringify([KEPT_FORMAT, origin]), inNamespace: name.inNamespace }, key);
     key.fill(0);
-    return id;
+    return DatasetLock.take(directory.build, id, { ...request, isConnected: () => node.connected });
+  }
+
+  async #expire(directory: KeptDirectory): Promise<void> {
+    if (performance.now() < this.#nextExpiryAtMs) return;
+    await expire(directory, await directory.ttlMs(this.#options.settings.ttl));
+    this.#nextExpiryAtMs = performance.now() + EXPIRY_PAUSE_MS;
   }
 
   /** Holds and returns the first pool of the dataset that `accepts`. `directory` is null unless this user owns it. */
@@ -126,7 +151,10 @@ export class Keeper {
     directory: KeptDirectory | null,
     accepts: (dataset: KeptDataset) => Promise<boolean>,
   ): Promise<KeptDataset | null> {
-    for await (const { pool } of this.#pools(origin, directory)) {
+    for (const { id, content } of await this.#catalog.list(origin)) {
+      if (content !== null && (content.path !== name.inNamespace || content.snapshot.id !== origin.snapshot.id)) continue;
+      const pool = await this.#open(id, origin, directory);
+      if (pool === null) continue;
       let dataset: KeptDataset | null = null;
       let isAccepted = false;
       try {
@@ -141,18 +169,15 @@ export class Keeper {
     return null;
   }
 
-  /** Opens the snapshot's pools one by one. With `directory`, it deletes the unused ones that nobody can open any more. */
-  async *#pools(origin: Origin, directory: KeptDirectory | null): AsyncGenerator<{ pool: KeptPool; isLinked: boolean }> {
+  /** Returns null unless the pool is of the snapshot. With `directory`, it deletes an unused one that nobody can open any more. */
+  async #open(id: string, origin: Origin, directory: KeptDirectory | null): Promise<KeptPool | null> {
     const { settings, keys } = this.#options;
-    // The directory is missing until the first staging, and other users cannot list it.
-    for (const entry of await readdir(settings.path, { withFileTypes: true }).catch(() => [])) {
-      if (!KEPT_ID_PATTERN.test(entry.name)) continue;
-      const pool = await KeptPool.open(join(settings.path, entry.name), origin, keys).catch(async (error: unknown) => {
-        if (error instanceof DeadPoolError && directory !== null) await directory.delete(join(directory.path, entry.name));
-        else if (!(error instanceof DeadPoolError) && codeOf(error) !== "ENOENT") this.#warn(error);
-        return null;
-      });
-      if (pool !== null) yield { pool, isLinked: entry.isSymbolicLink() };
+    try {
+      return await KeptPool.open(join(settings.path, id), (record) => isFrom(record, origin), keys);
+    } catch (error) {
+      if (error instanceof DeadPoolError && directory !== null) await deleteUnused(directory, join(directory.path, id));
+      else if (!(error instanceof DeadPoolError) && codeOf(error) !== "ENOENT") this.#warn(error);
+      return null;
     }
   }
 
@@ -167,6 +192,7 @@ export class Keeper {
     } catch (error) {
       if (!pool.isGone) this.#warn(error);
       if (!isReadOverdue() && !PASSING_CODES.includes(codeOf(error))) {
+        this.#nextExpiryAtMs = 0;
         if (pool.isOwn) await markCorrupt(pool.path).catch(() => undefined);
         else pool.report();
       }
@@ -175,11 +201,26 @@ export class Keeper {
     }
   }
 
+  /** Warns once if another user owns cache_shared, and this one sees no pool or link in it. */
+  async #warnOfOtherOwner(): Promise<void> {
+    const { path } = this.#options.settings;
+    const isOthers = await stat(path).then(
+      ({ uid }) => uid !== process.geteuid?.(),
+      (error: unknown) => codeOf(error) === "EACCES",
+    );
+    if (!isOthers || this.#hasWarnedOfOwner || (await poolEntries(path)).length > 0) return;
+    this.#hasWarnedOfOwner = true;
+    this.#tell(`cache_shared ${path} belongs to another user, so nothing is kept; choose a directory of your own`);
+  }
+
   #warn(error: unknown): void {
     // The Prolog shows this warning to the job, which may not be allowed to know the id.
-    const message = `a kept pool is not used: ${withoutPoolIds(messageOf(error))}`;
-    this.#options.log.warn({}, message);
-    warnAtStartup(message);
+    this.#tell(`a kept pool is not used: ${withoutPoolIds(messageOf(error))}`);
+  }
+
+  #tell(warning: string): void {
+    this.#options.log.warn({}, warning);
+    warnAtStartup(warning);
   }
 
   /** Like #isSound, and records the result for later jobs. */
@@ -187,8 +228,10 @@ export class Keeper {
     const { pool, manifest } = dataset;
     manifest.isIntact = await this.#isSound(dataset, options);
     await (manifest.isIntact ? clearReport(pool.path) : markCorrupt(pool.path));
-    if (!manifest.isIntact) this.#options.log.warn({ path: manifest.name.path }, "a kept pool is corrupt, and is staged again");
-    return manifest.isIntact;
+    if (manifest.isIntact) return true;
+    this.#options.log.warn({ path: manifest.name.path }, "a kept pool is corrupt, and is staged again");
+    this.#nextExpiryAtMs = 0;
+    return false;
   }
 
   /** A report proves nothing, so this reads all of a reported pool. @throws the signal's reason */

@@ -1,5 +1,6 @@
 /** The kept datasets that a mount serves. It only reads them, and its wipes only close them. */
 import { setTimeout as sleep } from "node:timers/promises";
+import { holdInBackground } from "#client/cache/kept/kept-users.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { DiskStallError } from "#common/process/system/stall-watch.ts";
 import { isReadOverdue } from "#ffi/librt/timed-read.ts";
@@ -24,6 +25,13 @@ export class KeptDatasets {
   readonly #running = new Map<string, StageProgress | null>();
   /** The paths that this mount has released, or has staged into its own pool. */
   readonly #shunned = new Set<string>();
+  /** The ids of the pools that the mount uses. It holds them again after a live upgrade, a crash, a long outage or a hung disk. */
+  readonly #inUse = new Set<string>();
+  /** Resolves to false if the pools that the mount's previous process has used are unknown. All of the snapshot are then held. */
+  readonly #inherited: Promise<boolean>;
+  readonly #settings: KeptSettings;
+  /** The holds on those pools while they are not open. */
+  #interimHolds: Disposable | null = null;
   /** Aborted by closeAll(). */
   #closing = new AbortController();
   /** Whether the directory may have pools that the mount should serve, and has not opened. */
@@ -36,26 +44,49 @@ export class KeptDatasets {
     served.onKeptFailed = (error) => this.#onFailed(error);
     const mount = { poolPath: pool.path, disk, serveChunksOf: (manifest: Manifest) => served.serveChunksOf(manifest) };
     this.#keeper = new Keeper({ ...options, settings, mount });
+    this.#settings = settings;
+    this.#inherited = settings.formerHolds().then((ids) => {
+      for (const id of ids ?? []) this.#inUse.add(id);
+      if (ids !== null) settings.noteHolds([...this.#inUse]);
+      this.#holdInterim(this.#inUse);
+      return ids !== null;
+    });
+  }
+
+  #holdInterim(ids: Iterable<string>): void {
+    using _before = this.#interimHolds;
+    this.#interimHolds = holdInBackground(this.#settings.path, ids);
+  }
+
+  #noteUse(id: string, isUsed: boolean): void {
+    if (this.#inUse.has(id) === isUsed) return;
+    if (isUsed) this.#inUse.add(id);
+    else this.#inUse.delete(id);
+    this.#settings.noteHolds([...this.#inUse]);
   }
 
   /** Serves the pools of the snapshot, unless it does already. Call it at the start and after each reconnect. Never rejects. */
   async serveAll(): Promise<void> {
+    const isKnown = await this.#inherited;
     if (!this.#isDue || !this.#options.node.connected) return;
     this.#isDue = false;
     const { signal } = this.#closing;
-    const serving = this.#keeper.openAll().then(
-      (found) => {
-        for (const dataset of found.toSorted((a, b) => Number(b.manifest.isIntact) - Number(a.manifest.isIntact))) {
-          const path = dataset.manifest.name.inNamespace;
-          if (signal.aborted || this.#datasets.has(path) || this.#shunned.has(path)) dataset.manifest.close();
-          else this.#add(dataset);
-        }
-      },
-      (err: unknown) => {
-        this.#options.log.info({ err }, "the kept pools are not used until a node has accepted the credentials");
-        this.#isDue ||= !signal.aborted;
-      },
-    );
+    const serving = this.#keeper
+      .openAll((id) => !isKnown || this.#inUse.has(id))
+      .then(
+        (found) => {
+          for (const dataset of found.toSorted((a, b) => Number(b.manifest.isIntact) - Number(a.manifest.isIntact))) {
+            const path = dataset.manifest.name.inNamespace;
+            if (signal.aborted || this.#datasets.has(path) || this.#shunned.has(path)) dataset.manifest.close();
+            else this.#add(dataset);
+          }
+          if (!signal.aborted) this.#holdInterim([]);
+        },
+        (err: unknown) => {
+          this.#options.log.info({ err }, "the kept pools are not used until a node has accepted the credentials");
+          this.#isDue ||= !signal.aborted;
+        },
+      );
     await withTimeout(serving, DISK_WAIT_MS);
   }
 
@@ -63,18 +94,23 @@ export class KeptDatasets {
     const { pool, manifest } = dataset;
     this.#remove(manifest.name.inNamespace);
     this.#datasets.set(manifest.name.inNamespace, dataset);
+    if (pool.isHeld) this.#noteUse(pool.id, true);
     pool.onHeld = () => {
       if (manifest.closed.aborted) return;
+      this.#noteUse(pool.id, true);
       if (pool.isGone) this.#remove(manifest.name.inNamespace);
       else this.#served.calls.staged(manifest.name.namespace).onDatasetsChange();
     };
     this.#served.add(manifest);
   }
 
-  #remove(path: string): void {
+  /** With `isPause`, the pool is held again when it is next opened. */
+  #remove(path: string, isPause = false): void {
     const dataset = this.#datasets.get(path);
     this.#datasets.delete(path);
-    if (dataset !== undefined) this.#served.remove(dataset.manifest);
+    if (dataset === undefined) return;
+    if (!isPause) this.#noteUse(dataset.pool.id, false);
+    this.#served.remove(dataset.manifest);
   }
 
   /** Resolves to false if the dataset must go into the mount's own pool. @throws as Keeper.obtain */
@@ -167,8 +203,9 @@ export class KeptDatasets {
     this.#closing.abort();
     this.#closing = new AbortController();
     this.#isDue = isPause;
+    this.#holdInterim(isPause ? this.#inUse : []);
     const datasets = [...this.#datasets];
-    for (const [path] of datasets) this.#remove(path);
+    for (const [path] of datasets) this.#remove(path, isPause);
     await withTimeout(Promise.all(datasets.map(([, { pool }]) => pool.close())), DISK_WAIT_MS);
   }
 }

@@ -3,7 +3,7 @@ import { open, realpath } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { destroyBlockKey, protectionOf } from "#client/cache/disk/block-key.ts";
 import { type Health, healthOf, reportFault } from "#client/cache/kept/kept-health.ts";
-import { isFrom, type Origin, type Part, RECORD_FILE, readRecord } from "#client/cache/kept/kept-record.ts";
+import { type KeptRecord, type Origin, type Part, RECORD_FILE, readRecord } from "#client/cache/kept/kept-record.ts";
 import { reasonToDistrust } from "#client/cache/kept/kept-trust.ts";
 import { PoolHold } from "#client/cache/kept/kept-users.ts";
 import { POOL_KEY_FILE } from "#client/cache/pool/pool-key.ts";
@@ -39,6 +39,7 @@ export class KeptPool implements KeptHome {
   readonly path: string;
   readonly filesPath: string;
   readonly parts: readonly Part[];
+  readonly snapshot: Origin["snapshot"];
   readonly key: Uint8Array;
   readonly protection: BlockProtection;
   /** Called when hold() has first taken the pool. */
@@ -47,21 +48,22 @@ export class KeptPool implements KeptHome {
   #closing: Promise<void> | null = null;
   #isReported = false;
 
-  private constructor(path: string, parts: readonly Part[], key: Uint8Array, hold: PoolHold) {
+  private constructor(path: string, parts: readonly Part[], snapshot: Origin["snapshot"], key: Uint8Array, hold: PoolHold) {
     this.id = basename(path);
     this.path = path;
     this.filesPath = join(path, "files");
     this.parts = parts;
+    this.snapshot = snapshot;
     this.key = key;
     this.protection = protectionOf({ key });
     this.#hold = hold;
   }
 
   /**
-   * Opens the pool at `link`, which may be a symbolic link. Returns null if it is of another snapshot or format.
+   * Opens the pool at `link`, which may be a symbolic link. Returns null if it is not wanted, of another format, or under a newer key.
    * @throws DeadPoolError; Error if it is not trusted; a system error
    */
-  static async open(link: string, origin: Origin, keys: KeyRing): Promise<KeptPool | null> {
+  static async open(link: string, isWanted: (record: KeptRecord) => boolean, keys: KeyRing): Promise<KeptPool | null> {
     const path = await realpath(link);
     const requireTrusted = async (names: readonly string[]): Promise<void> => {
       const reason = await reasonToDistrust(
@@ -72,13 +74,13 @@ export class KeptPool implements KeptHome {
     };
     await requireTrusted([RECORD_FILE, POOL_KEY_FILE]);
     const { record } = await readRecord(path);
-    if (record?.content === undefined || !isFrom(record, origin)) return null;
+    if (record?.content === undefined || !isWanted(record)) return null;
     await requireTrusted(record.content.parts.map(({ name }) => name));
     const hold = await PoolHold.open(path);
     let key: Uint8Array | null = null;
     try {
       key = await unlockKept(path, keys);
-      return key && new KeptPool(path, record.content.parts, key, hold);
+      return key && new KeptPool(path, record.content.parts, record.snapshot, key, hold);
     } finally {
       if (key === null) await hold.close();
     }

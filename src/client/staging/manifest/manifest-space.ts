@@ -19,33 +19,35 @@ function manifestBytes(path: string): number {
 export class ManifestSpace {
   readonly #path: string;
   readonly #space: Space;
-  readonly #freeSpace: (bytes: number) => Promise<boolean>;
   /** The bytes charged to the pool for this manifest. */
   #bytes: number;
   #growing: Promise<void> | null = null;
 
   /** @param path a manifest whose current size is already charged to the pool */
-  constructor(path: string, space: Space, freeSpace: (bytes: number) => Promise<boolean>) {
+  constructor(path: string, space: Space) {
     this.#path = path;
     this.#space = space;
-    this.#freeSpace = freeSpace;
     this.#bytes = manifestBytes(path);
   }
 
-  /** Resolves when a page may be written. @throws Error if the pool is full */
-  async ensure(full: () => Error): Promise<void> {
-    while (this.#growing !== null) await this.#growing;
-    if (manifestBytes(this.#path) + HEADROOM_BYTES <= this.#bytes) return;
-    this.#growing = this.#grow(full).finally(() => {
-      this.#growing = null;
-    });
-    await this.#growing;
+  /** The space that must still be reserved before the manifest can have this size. */
+  missingFor(bytes: number): number {
+    return Math.max(0, bytes + 2 * HEADROOM_BYTES - this.#bytes);
   }
 
-  async #grow(full: () => Error): Promise<void> {
-    const bytes = Math.max(0, manifestBytes(this.#path) - this.#bytes) + 2 * HEADROOM_BYTES;
-    const had = (await this.#space.reserveSoon(bytes)) || ((await this.#freeSpace(bytes)) && (await this.#space.reserveSoon(bytes)));
-    if (!had) throw full();
+  /** Resolves when a page may be written. @param reserve reserves bytes of the pool, or throws */
+  async ensure(reserve: (bytes: number) => Promise<void>): Promise<void> {
+    while (this.#growing !== null || manifestBytes(this.#path) + HEADROOM_BYTES > this.#bytes) {
+      this.#growing ??= this.#grow(reserve).finally(() => {
+        this.#growing = null;
+      });
+      await this.#growing;
+    }
+  }
+
+  async #grow(reserve: (bytes: number) => Promise<void>): Promise<void> {
+    const bytes = this.missingFor(manifestBytes(this.#path));
+    await reserve(bytes);
     this.#space.settle(bytes);
     this.#bytes += bytes;
   }

@@ -10,6 +10,7 @@ import type { Canonical, WholeInode } from "../canonical/canonical.ts";
 import type { InlinePlace } from "./decoded-records.ts";
 import { layoutOf, type Region } from "./layout.ts";
 import { DataKind, hasDataOutside, type InodeRow, type Manifest, StageState } from "./manifest.ts";
+import type { KeyedRecord } from "./records.ts";
 import { wholeChunkOf } from "./whole-chunks.ts";
 
 /** The value of a record whose plaintext is in the inline file. */
@@ -78,19 +79,33 @@ export function putWhole(
   return row;
 }
 
-/** Copies an unchanged inode from another manifest with decoded records. Call it in a transaction. */
-export function copyWhole(manifest: Manifest, from: Manifest, row: InodeRow, attributes: InodeAttributes): void {
+/** An inode as a manifest with decoded records has it. */
+export interface CopiedInode {
+  readonly row: InodeRow;
+  readonly records: readonly KeyedRecord[];
+  /** The plaintext of a small file's region record. */
+  readonly inline: Uint8Array | null;
+  readonly wholeChunkId: Uint8Array | null;
+}
+
+/** @throws ManifestError */
+export function readWhole(from: Manifest, row: InodeRow): CopiedInode {
+  const records = Array.from(from.records.all(inodePrefix(row.ino)));
+  const wholeChunkId = (hasDataOutside(row.kind) ? from.wholeChunks?.idOf(row) : null) ?? null;
+  return { row, records, wholeChunkId, inline: from.decoded?.inlineRegion(row) ?? null };
+}
+
+/** Adds an unchanged inode of another manifest, and wipes its plaintext. Call it in a transaction. */
+export function copyWhole(manifest: Manifest, { row, records, inline, wholeChunkId }: CopiedInode, attributes: InodeAttributes): void {
   const { ino, version } = row;
   manifest.deleteRecords(ino);
   const writer = manifest.records.writer(inodePrefix(ino));
-  for (const record of from.records.all(inodePrefix(ino))) writer.put(record);
+  for (const record of records) writer.put(record);
   writer.end();
-  const plaintext = from.decoded?.inlineRegion(row) ?? null;
-  const inline = plaintext && manifest.decoded?.putInlineRegion(ino, version, plaintext);
-  if (plaintext !== null) freeMemory(plaintext.fill(0));
-  putRow(manifest, { ...row, ...inline }, attributes);
-  const id = hasDataOutside(row.kind) ? from.wholeChunks?.idOf(row) : null;
-  if (id != null) manifest.wholeChunks?.put(row, id);
+  const place = inline && manifest.decoded?.putInlineRegion(ino, version, inline);
+  if (inline !== null) freeMemory(inline.fill(0));
+  putRow(manifest, { ...row, ...place }, attributes);
+  if (wholeChunkId !== null) manifest.wholeChunks?.put(row, wholeChunkId);
 }
 
 function putRow(manifest: Manifest, row: InodeRow, attributes: InodeAttributes): void {

@@ -1,0 +1,51 @@
+/**
+ * Adds up the space that a dataset needs, before the walk has stored it. It lists the directories without the content of small files, and
+ * writes nothing. It follows no symbolic link, and errs on the low side, so that it refuses no dataset that fits.
+ */
+import { RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { INLINE_FILE_MAX_BYTES } from "#client/fs/read/small-files.ts";
+import { FileType, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import type { FileRef } from "#client/fs/shard/loaded.ts";
+import { TimeSlices } from "#common/async/time-slices.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { dentryKey, NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
+import type { Canonical } from "../canonical/canonical.ts";
+import { DIRECTORIES_AT_ONCE, PAGE_ENTRIES, type Top } from "./walk.ts";
+
+/** The least that the rows of one file take in a manifest. */
+const ROWS_BYTES = 512;
+
+export interface SurveyOptions {
+  readonly canonical: Canonical;
+  readonly signal: AbortSignal;
+  /** Whether the pool may have chunks of this file already. */
+  readonly mayHaveChunks: (ino: number) => boolean;
+  /** The survey ends once it has found this much. */
+  readonly maxBytes: number;
+}
+
+/** @throws the signal's reason, and node or transport errors */
+export async function surveyBytes(top: Top, { canonical, signal, mayHaveChunks, maxBytes }: SurveyOptions): Promise<number> {
+  const slices = new TimeSlices(signal);
+  const directories: FileRef[] = [];
+  let bytes = 0;
+  const count = (ino: number, { mode, fileId, allocated, nlink }: InodeAttributes): void => {
+    if ((mode & FileType.MASK) === FileType.DIRECTORY) directories.push({ number: ino, fileId });
+    else bytes += (ROWS_BYTES + (allocated > INLINE_FILE_MAX_BYTES && mayHaveChunks(ino) ? 0 : allocated)) / Math.max(1, nlink);
+  };
+  const list = async (dir: FileRef): Promise<void> => {
+    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined && bytes <= maxBytes; ) {
+      const { entries, more } = await canonical.list(dir.number, after, PAGE_ENTRIES, 0);
+      for (const { hash, dentry, inode } of entries) {
+        await slices.pause();
+        if (inode?.attr == null) continue;
+        const { name, attributes } = canonical.entry(dir, dentryKey(dir.number, hash.slice(0, NAME_HASH_BYTES)), dentry, inode.attr);
+        if (dir.number !== ROOT_INO || name !== RESERVED_NAME) count(inode.ino, attributes);
+      }
+      after = more ? entries.at(-1)?.hash : undefined;
+    }
+  };
+  count(top.ino, top.attributes);
+  while (directories.length > 0 && bytes <= maxBytes) await Promise.all(directories.splice(-DIRECTORIES_AT_ONCE).map(list));
+  return Math.floor(bytes);
+}
