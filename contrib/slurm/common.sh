@@ -44,8 +44,9 @@ ROOT_GRANT=$STATE/job-$SLURM_JOB_ID.root-grant
 # Root's kept pools, for KISEKI_STAGE_SHARED.
 SHARED=$KISEKI_SLURM_ROOT/shared
 # Root's links to the job's kept pools, which protect these from eviction. No user can change the links, and a reboot deletes them.
-# shellcheck disable=SC2034 # used by the scripts that source this
 JOB_PINS=$STATE/pins-of-job-$SLURM_JOB_ID
+# Without a storage node, the process of --protect-snapshot takes longer to exit, and is not waited for.
+GUARD_EXIT_SECONDS=5
 # The logs of ended jobs stay as long as those of kiseki run. Only their end is kept, because a job's user can append to its log.
 KEPT_LOGS=/var/log/kiseki/slurm
 KEPT_LOG_DAYS=7
@@ -70,6 +71,13 @@ has_ended() {
 stop_renewal() {
   [ -p "$JOB_RENEWAL" ] || return 0
   { rm "$JOB_RENEWAL" && echo >&8 && flock --wait "${KISEKI_SLURM_GRANT_TIMEOUT:-60}" 8; } 8<>"$JOB_RENEWAL"
+}
+
+# drop_pins: deletes the job's pins, and waits for the end of the process that has protected its snapshot. That process locks their directory.
+drop_pins() {
+  [ -d "$JOB_PINS" ] || return 0
+  { rm -rf "$JOB_PINS" && flock --wait "$GUARD_EXIT_SECONDS" 7; } 7<"$JOB_PINS"
+  return 0
 }
 
 # ask_issuer issue|revoke: runs the site's command that reaches grant.sh.

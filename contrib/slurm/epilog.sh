@@ -13,6 +13,9 @@ NOT_AUTHORIZED=4
 # Only after the flush, which needs the grant. A failure drains no node, because the grant expires anyway.
 revoke_grant() {
   [ -e "$JOB_GRANT" ] || return 0
+  # The process that protects the job's snapshot needs the grant to end its session.
+  trap - EXIT
+  release_kept_pools
   ask_issuer revoke >&2 || say "the grant of job $SLURM_JOB_ID was not revoked, and stays valid until it expires"
   rm -f "$JOB_GRANT"
 }
@@ -21,9 +24,9 @@ revoke_grant() {
 release_kept_pools() {
   local output
   [ ! -d "$SHARED" ] || output=$(kiseki_shared scrub) || say "$SHARED was not scrubbed: ${output##*kiseki: }"
-  rm -rf "$JOB_PINS"
+  drop_pins
 }
-# At the exit, so that deleting old pools never delays the flush, and a failed Epilog pins nothing.
+# After the flush or at the exit, so that deleting old pools never delays the flush, and a failed Epilog pins nothing.
 trap release_kept_pools EXIT
 
 stop_renewal

@@ -99,7 +99,7 @@ report() {
 discard() {
   pool=
   links=
-  rm -rf "$JOB_PINS"
+  drop_pins
   [ -d "$JOB_FOLDER" ] || return 0
   ! is_mounted "$JOB_FOLDER.mnt" || as_user umount --disconnect "$JOB_FOLDER.mnt" >/dev/null
   as_user stage --release-all >/dev/null
@@ -171,20 +171,46 @@ get_grant() {
   start_renewal || say "the grant of job $SLURM_JOB_ID will not be renewed"
 }
 
-links=
-# stage_shared SECONDS --dataset=PATH...: root stages into kept pools, so that no user can change what another reads.
-stage_shared() {
-  local output status copy=$JOB_FOLDER.shared
-  mkdir -m 700 "$JOB_PINS" || return 1
+# keep SECONDS ARGUMENT...: root stages into kept pools, so that no user can change what another reads.
+keep() {
+  local output status
   # A log file that the site has configured could reveal the pools' ids.
   output=$(kiseki_shared stage --keep --link-into "$JOB_PINS" --credentials "$ROOT_GRANT" --log-file - --timeout "$1" "${@:2}")
   status=$?
   [ -z "$output" ] || printf '%s\n' "$output" | tee -a "$JOB_LOG" >&2
-  ((status == 0)) || return $status
-  # The user gets a copy of the links, so that root never looks into a directory of the user's. An earlier run of the job may have left one.
-  ! has_mounts "$copy" && rm -rf "$copy" && (umask 077 && cp -RP "$JOB_PINS" "$copy") && chmod 500 "$copy" && chown "$(job_owner)" "$copy" || return 1
-  links=$copy
+  return $status
 } 2>>"$ERRORS"
+
+links=
+unkept=()
+# stage_shared END PATH...: keeps as many datasets as it can until SECONDS reaches END, and lists the others in unkept.
+stage_shared() {
+  local end=$1 status path copy=$JOB_FOLDER.shared
+  shift
+  unkept=("$@")
+  mkdir -m 700 "$JOB_PINS" 2>>"$ERRORS" || return 1
+  keep $((end - SECONDS)) --protect-snapshot "${@/#/--dataset=}"
+  status=$?
+  if ((status == 0)); then
+    unkept=()
+  elif (($# > 1 && status != UNREACHABLE)); then
+    # The command stops at the first dataset that fails, which must not cost the job its other pools.
+    unkept=()
+    for path; do
+      ((SECONDS < end)) && keep $((end - SECONDS)) "--dataset=$path" || unkept+=("$path")
+    done
+    ((${#unkept[@]} > 0)) || status=0
+  fi
+  compgen -G "$JOB_PINS/*" >/dev/null || { drop_pins && return $status; }
+  # The user gets a copy of the links, so that root never looks into a directory of the user's. An earlier run of the job may have left one.
+  if { ! has_mounts "$copy" && rm -rf "$copy" && (umask 077 && cp -RP "$JOB_PINS" "$copy") && chmod 500 "$copy" && chown "$(job_owner)" "$copy"; } 2>>"$ERRORS"; then
+    links=$copy
+    return $status
+  fi
+  unkept=("$@")
+  drop_pins
+  return 1
+}
 
 # kept_pools: prints the paths of the finished and unfinished kept pools.
 kept_pools() { printf '%s\n' "$SHARED"/*/ "$SHARED"/build/*/*/; }
@@ -222,10 +248,10 @@ stage() {
   create_folder || return 1
   IFS=, read -ra paths <<<"$datasets"
   if [ -e "$ROOT_GRANT" ]; then
-    stage_shared "$limit" "${paths[@]/#/--dataset=}"
+    stage_shared "$end" "${paths[@]}"
     status=$?
     ((status != 0 && status != UNREACHABLE && SECONDS < end)) || return $status
-    rm -rf "$JOB_PINS"
+    paths=("${unkept[@]}")
     say "job $SLURM_JOB_ID stages privately: $(tail -n 1 "$ERRORS" | sed 's/^kiseki: //' | cut -b 1-1000)"
   fi
   for path in "${paths[@]}"; do
@@ -276,8 +302,8 @@ if [ -n "$datasets" ]; then
   status=$?
   if [ $status -ne 0 ]; then
     [ "${KISEKI_STAGE_REQUIRED:-no}" != yes ] || refuse $status "job $SLURM_JOB_ID cannot start without staged data"
-    report warning "job $SLURM_JOB_ID starts without staged data"
-    discard
+    report warning "job $SLURM_JOB_ID starts without ${links:+some of its }staged data"
+    [ -n "$links" ] || discard
   fi
 fi
 # The switch describes this disk, so the job gets it only together with the directory.

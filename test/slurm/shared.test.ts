@@ -8,8 +8,8 @@ import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { cleanUp } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { releaseBinary } from "../support/releases.ts";
-import type { RunResult } from "../support/run.ts";
-import { CONF, CONNECTION, SCRIPTS, SlurmCluster } from "./cluster.ts";
+import { CONF, CONNECTION, SlurmCluster } from "./cluster.ts";
+import { Job, QUIET } from "./sleeping-job.ts";
 
 const ROOT = "/var/cache/kiseki";
 const SHARED = `${ROOT}/shared`;
@@ -17,64 +17,12 @@ const SHARED = `${ROOT}/shared`;
 const [DISK_BYTES, LARGE_BYTES] = [48_000_000, 24_000_000];
 const SMALL = "kiseki:/small kiseki-snapshot:v1";
 const NEW_GRANT = "kiseki tenant grant acme --ca /run/storage/pki --namespace default --out -";
-const QUIET = { status: 0, stdout: "", stderr: "" };
 
 let slurm: SlurmCluster;
-const runningJobs = new Set<Job>();
 
 async function configure(...settings: string[]): Promise<void> {
   const shared = [CONNECTION, "KISEKI_STAGE_SHARED=yes", "KISEKI_SLURM_GRANT_COMMAND='f() { [ $1 = revoke ] || cat /run/grant.json; }; f'"];
   await slurm.ok(`cat > ${CONF}`, [...shared, ...settings, ""].join("\n"));
-}
-
-class Job {
-  readonly id: string;
-  readonly #user: string;
-
-  private constructor(id: string, user: string) {
-    this.id = id;
-    this.#user = user;
-  }
-
-  static async submit(user = "jobuser"): Promise<Job> {
-    const id = await slurm.submit("sbatch --wrap 'exec sleep 600'", user);
-    await slurm.untilTrue(`the start of job ${id}`, async () => (await slurm.state(id)) === "RUNNING");
-    const job = new Job(id, user);
-    runningJobs.add(job);
-    return job;
-  }
-
-  /** Starts a job whose Prolog has nothing to report. */
-  static async start(comment: string, user?: string): Promise<Job> {
-    const job = await Job.submit(user);
-    expect(await job.call("prolog.sh", comment)).toMatchObject(QUIET);
-    return job;
-  }
-
-  call(script: string, comment = ""): Promise<RunResult> {
-    const job = `SLURM_JOB_ID=${this.id} SLURM_JOB_USER=${this.#user} SLURM_JOB_COMMENT="$(cat)"`;
-    return slurm.root(`env -i SLURM_CONF=/etc/slurm/slurm.conf SLURMD_NODENAME=compute1 ${job} ${SCRIPTS}/${script}`, comment);
-  }
-
-  /** Runs a script as a task that has inherited the variables in `inherited`. */
-  task(script: string, inherited = ""): Promise<string> {
-    const taskProlog = `eval "$(${SCRIPTS}/task-prolog.sh | sed '/^print /d')"`;
-    return slurm.asUser(
-      `unset XDG_RUNTIME_DIR; export ${CONNECTION} SLURM_JOB_ID=${this.id} ${inherited}; ${taskProlog}; ${script}`,
-      this.#user,
-    );
-  }
-
-  /** "kept", "private", or "" without staged data. */
-  staging(inherited = ""): Promise<string> {
-    return this.task(`echo \${KISEKI_CACHE_SHARED:+kept} \${KISEKI_CACHE_POOL_ID:+private}`, inherited);
-  }
-
-  async end(): Promise<void> {
-    runningJobs.delete(this);
-    expect((await this.call("epilog.sh")).status).toBe(0);
-    await slurm.ok(`scancel ${this.id}`);
-  }
 }
 
 const keptPools = async (): Promise<string[]> => (await slurm.ok(`ls ${SHARED} || true`)).match(/^[0-9a-f]{32}$/gm) ?? [];
@@ -93,6 +41,7 @@ async function withPrograms(install: string, work: () => Promise<void>): Promise
 
 beforeAll(async () => {
   slurm = await SlurmCluster.start("");
+  Job.slurm = slurm;
   await slurm.ok(`export ${CONNECTION}; useradd --create-home other
     mkdir ${ROOT}; mount -t tmpfs -o size=${DISK_BYTES},mode=755 tmpfs ${ROOT}
     mkdir -p /run/tree/{small,large,other,links,results}; cd /run/tree; chmod 777 results
@@ -107,7 +56,7 @@ afterAll(cleanUp);
 
 afterEach(async () => {
   await configure();
-  await Promise.all([...runningJobs].map((job) => job.end()));
+  await Promise.all([...Job.running].map((job) => job.end()));
   expect(
     await slurm.ok(`rm -rf ${SHARED}; find ${ROOT} /run/kiseki-slurm -mindepth 1 -maxdepth 1; findmnt --types fuse.kiseki || true`),
   ).toBe("");
@@ -215,6 +164,65 @@ test("[KEPT-10] the Epilog records the last use of its job's pool, and deletes o
   expect(await keptPools()).toEqual([used ?? ""]);
   await job.end();
   expect(await keptPools()).toEqual([used ?? ""]);
+});
+
+test("[JOB-8] a mistyped dataset costs a job none of its other pools, wherever it stands", async () => {
+  const pool = await keep("/large");
+  const job = await Job.submit();
+  expect(await job.call("prolog.sh", "kiseki:/trian,/large,/large/,/vla kiseki-snapshot:v1")).toMatchObject({
+    status: 0,
+    stderr: expect.stringMatching(/no such file.*\n.*starts without some of its staged data\n$/),
+  });
+  expect([await job.staging(), await job.task("ls $KISEKI_CACHE_SHARED"), await keptPools()]).toEqual(["kept", pool, [pool]]);
+});
+
+test("[JOB-8, SNAP-8] pruning skips a job's snapshot from its Prolog to its Epilog, although it has no mount", async () => {
+  const prune = (): Promise<string> =>
+    slurm.ok(`export ${CONNECTION}; kiseki snapshot create kiseki://default --prefix daily- --keep 1 &> /dev/null
+      kiseki snapshot list kiseki://default | grep -c '^daily-1 ' || true`);
+  await slurm.ok(`${CONNECTION} kiseki snapshot create kiseki://default daily-1`);
+  const job = await Job.start("kiseki:/small kiseki-snapshot:daily-1");
+  expect(await prune()).toBe("1");
+  await job.end();
+  // The snapshots of this prefix are named by the second.
+  await Bun.sleep(1_000);
+  expect(await prune()).toBe("0");
+  expect(await slurm.ok("ps -eo args")).not.toContain("snapshot-guard");
+});
+
+test("[KEPT-10] root's timer keeps to Slurm's time, and expires users' pools as those users, without following their links", async () => {
+  await configure("KISEKI_CACHE_SHARED_TTL=30d");
+  await slurm.ok(
+    "install -d -m 1777 /run/users; cat > /etc/kiseki/config.toml",
+    'cache_shared = "/run/users/$USER"\ncache_shared_ttl = "2d"\n',
+  );
+  await (await Job.start(SMALL)).end();
+  const [ofSlurm] = await keptPools();
+  const keepAs = (words: string): Promise<string> => slurm.asUser(`${CONNECTION} kiseki stage --keep kiseki://default@v1/small ${words}`);
+  const [configured, noted, lasting] = [
+    await keepAs("; rm -r /tmp/kiseki-$UID/kept"),
+    await keepAs("--cache-shared /run/users/noted"),
+    await keepAs("--cache-shared /run/users/lasting --cache-shared-ttl 9d"),
+  ];
+  // Root has a directory that its scrub does not know.
+  const unknown = await slurm.ok(`${CONNECTION} kiseki stage --keep kiseki://default@v1/small --cache-shared /run/unknown
+    for note in /run/kiseki/kept/*; do [ $(readlink $note) != /run/unknown ] || rm $note; done`);
+  await slurm.asUser(
+    `ln -s /run/unknown /tmp/kiseki-$UID/kept/link; ln -s ${unknown} /run/users/noted/; ln -s ${unknown} ${noted}/files/link`,
+  );
+  await slurm.asUser("ln -s /run/unknown /run/users/other", "other");
+  const pools = [`${SHARED}/${ofSlurm}`, configured, noted, lasting, unknown];
+  await slurm.ok(`for pool in ${pools.join(" ")}; do touch -d '8 days ago' $pool/use.lock; done; env -i /usr/bin/kiseki scrub`);
+  expect((await slurm.ok(`ls -d ${pools.map((pool) => `${pool}/kept.json`).join(" ")} 2> /dev/null || true`)).split("\n").sort()).toEqual(
+    [pools[0], lasting, unknown].map((pool) => `${pool}/kept.json`).sort(),
+  );
+  expect(await slurm.ok("find /run/users -mindepth 1 -user root; rm -r /etc/kiseki/config.toml /run/users /run/unknown")).toBe("");
+});
+
+test("[KEPT-4] a job is told that it keeps nothing in another user's directory", async () => {
+  await keep("/small");
+  const job = `${CONNECTION} kiseki run --mkdir data -o snapshot=v1,cache_shared=${SHARED} --stage /small -- true 2>&1`;
+  expect((await slurm.asUser(job)).match(/cache_shared .* belongs to another user/g)).toHaveLength(1);
 });
 
 test("[JOB-8] a Prolog that cannot keep a dataset stages it privately, and the job is not refused", async () => {

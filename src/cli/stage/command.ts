@@ -1,4 +1,4 @@
-/** Declares `kiseki stage`, and the hidden command of the staging daemon. */
+/** Declares `kiseki stage`, and the hidden commands of its background processes. */
 import { type Command, Option } from "commander";
 import { MOUNT_OPTIONS, type MountOptionName } from "#common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
@@ -38,6 +38,7 @@ interface StageOptions extends LongOptions {
   verify?: boolean;
   keep?: boolean;
   linkInto?: string;
+  protectSnapshot?: boolean;
   deleteKept?: string[];
   status?: boolean;
   release?: string[];
@@ -75,6 +76,10 @@ export function registerStage(program: Command): void {
       ]),
     )
     .option("--link-into <dir>", "with --keep: put a link to each pool into a job's directory; the pool stays as long as the link")
+    .option(
+      "--protect-snapshot",
+      "with --link-into: leave a process until that directory is deleted, so that kiseki snapshot create --keep skips the snapshot",
+    )
     .addOption(new Option("--status", "list the pools and their datasets, and your kept pools").conflicts(["release", "releaseAll"]))
     .addOption(
       new Option("--release <path>", "overwrite and delete a staged dataset; repeatable").argParser(collect).conflicts("releaseAll"),
@@ -96,6 +101,7 @@ export function registerStage(program: Command): void {
       verify: options.verify === true,
       keep: options.keep === true,
       linkInto: options.linkInto,
+      protectsSnapshot: options.protectSnapshot === true,
       deletesKept: options.deleteKept ?? [],
       status: options.status === true,
       releases: options.release ?? [],
@@ -114,4 +120,8 @@ export function registerStage(program: Command): void {
       const { runStageProcess } = await import("./background.ts");
       await runStageProcess();
     });
+  program.command("snapshot-guard", { hidden: true }).action(async () => {
+    const { runSnapshotGuard } = await import("./protect-snapshot.ts");
+    await runSnapshotGuard();
+  });
 }

@@ -1,4 +1,4 @@
-/** `kiseki stage --keep`: stages into cache_shared without a mount, prints the path of each dataset's pool, and leaves no process. */
+/** `kiseki stage --keep`: stages into cache_shared without a mount, prints the path of each dataset's pool, and exits. */
 import { statSync } from "node:fs";
 import type { ClientJob } from "#client/assembly/client-job.ts";
 import { KEEPING_FORBIDDEN, keptSettings } from "#client/assembly/kept-settings.ts";
@@ -21,6 +21,7 @@ import { printable } from "#common/process/printable.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { progressText, RateMeter } from "./progress.ts";
+import { protectSnapshot } from "./protect-snapshot.ts";
 import { countdown, warnOfCorruptKept } from "./stage-into.ts";
 import { warnOfUnstagedLinks } from "./unstaged-links.ts";
 
@@ -31,6 +32,7 @@ export interface KeepOrder {
   readonly verify: boolean;
   /** The absolute path of --link-into, or null. */
   readonly jobDirectory: string | null;
+  readonly protectsSnapshot: boolean;
 }
 
 /** Scripts capture the output, so without a terminal a run shows its own progress only after this time. */
@@ -43,6 +45,7 @@ export async function stageToKeep(order: KeepOrder): Promise<void> {
   const { given, paths, timeoutMs, jobDirectory } = order;
   const [stop, timeLeft] = [untilStopped(), countdown(timeoutMs, performance.now())];
   const job = await jobOf(given, jobDirectory);
+  if (order.protectsSnapshot && jobDirectory !== null) await protectSnapshot(job, jobDirectory, stop);
   // The pools stay held until the end, so that a later dataset cannot evict an earlier one.
   await using opened = new AsyncDisposableStack();
   const client = opened.adopt(await openClient(job, { kind: "stage", mountpoint: null, hasNoPool: true }), (each) => each.close());

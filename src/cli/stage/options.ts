@@ -12,6 +12,7 @@ export interface StageOrder {
   readonly verify: boolean;
   readonly keep: boolean;
   readonly linkInto: string | undefined;
+  readonly protectsSnapshot: boolean;
   readonly deletesKept: readonly string[];
   readonly status: boolean;
   readonly releases: readonly string[];
