@@ -19,7 +19,14 @@ test.each([
 ])("with an L1 of %d MiB, each of %d streams reads %d MiB ahead", (memoryMib, streams, windowMib) => {
   const { budget } = budgetOf(memoryMib * MIB);
   for (let i = 0; i < streams; i++) budget.streamAsked({}, MIB);
-  expect(budget.windowMaxBytes).toBe(windowMib * MIB);
+  expect(budget.windowOf({})).toBe(windowMib * MIB);
+});
+
+test("long runs share only with each other, and short ones with all", () => {
+  const { budget } = budgetOf(192 * MIB);
+  const runs = [...new Array(62).fill(MIB), 9 * MIB, 9 * MIB].map((end) => ({ start: 0, end }));
+  for (const run of runs) budget.streamAsked(run, 0);
+  expect([budget.windowOf(runs[0]), budget.windowOf(runs[63])]).toEqual([MIB, 32 * MIB]);
 });
 
 test("evicted records stop prefetching, until misses have fetched 32 times as much", () => {

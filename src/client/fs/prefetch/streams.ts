@@ -20,12 +20,12 @@ export class StreamPrefetch {
   }
 
   advance(namespace: NamespaceCache, inode: Inode, forecast: Forecast, isDirect: boolean): void {
-    const { pass, run, aheadBytes, isJump } = forecast;
+    const { pass, run, aheadBytes, isJump, isExact } = forecast;
     if (aheadBytes < BLOCK_BYTES) return;
     if (!this.#budget.hasStream(run) && this.#isEvicted(inode, run, isDirect)) run.aheadEnd = run.end;
     if (isJump === true) for (const left of pass.runs) this.#budget.streamEnded(left);
-    // A stream whose window is full needs its share too.
-    this.#budget.streamAsked(run, 0);
+    // A stream whose window is full needs its share too. A run with a known end takes none, because nothing would return it.
+    if (isExact !== true) this.#budget.streamAsked(run, 0);
     const region = this.#fill(inode, forecast, isDirect);
     if (run.end >= inode.size) this.#budget.streamEnded(run);
     // A file of one chunk has no use for a second request, because its read is fetching that record.
@@ -47,10 +47,11 @@ export class StreamPrefetch {
   }
 
   /** Requests the rest of the run's window. Returns the region whose missing record has stopped it, or null. */
-  #fill(inode: Inode, { pass, run, aheadBytes, isStream }: Forecast, isDirect: boolean): number | null {
+  #fill(inode: Inode, { pass, run, aheadBytes, isStream, isExact }: Forecast, isDirect: boolean): number | null {
     if (run.isGone) return null;
     const fileBytes = Math.min(Number(inode.size), Number.MAX_SAFE_INTEGER);
-    const end = Math.min(windowEnd(run.end, Math.min(aheadBytes, this.#budget.windowMaxBytes)), fileBytes);
+    const windowBytes = Math.min(aheadBytes, this.#budget.windowOf(run));
+    const end = Math.min(isExact === true ? run.end + windowBytes : windowEnd(run.end, windowBytes), fileBytes);
     const { runs } = pass;
     for (let index = pass.indexAt(run.end), before = runs[index]; before !== undefined && before.end < end; before = runs[++index]) {
       const gapEnd = Math.min(runs[index + 1]?.start ?? end, end);
@@ -58,7 +59,7 @@ export class StreamPrefetch {
         if (!inode.content.isRegionKnown(span.region)) return span.region;
         prefetchSpan(this.#fetcher, inode, span, { isDirect, isStream });
         before.aheadEnd += span.end - span.start;
-        this.#budget.streamAsked(run, span.end - span.start);
+        if (isExact !== true) this.#budget.streamAsked(run, span.end - span.start);
       }
     }
     return null;

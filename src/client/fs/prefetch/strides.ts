@@ -28,7 +28,7 @@ export class StridePrefetch {
     const { stride } = pattern;
     const { steps, recordBytes } = stride;
     const cachedBytes = recordBytes + BLOCK_BYTES;
-    const window = Math.min(steps * LIMITS.strides.windowPart, LIMITS.strides.recordsMax, this.#budget.windowMaxBytes / cachedBytes);
+    const window = Math.min(steps * LIMITS.strides.windowPart, LIMITS.strides.recordsMax, this.#budget.windowOf(pattern) / cachedBytes);
     for (let index = Math.max(steps, this.#requested.get(pattern) ?? 0) + 1; index <= steps + window; index++) {
       const offset = stride.startOf(index);
       if (offset < 0 || offset >= inode.size || !Number.isSafeInteger(offset)) return;

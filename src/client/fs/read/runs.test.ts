@@ -47,6 +47,25 @@ test("a reader that begins at the end gets little read-ahead, until a run has 32
   expect(read(pass, 11, 21).isStream).toBe(true);
 });
 
+test("a clip of small reads gets only as much read-ahead as the application has read, until it is a stream", () => {
+  const pass = new Pass();
+  pass.add(100 * MIB - 32 * KIB, 100 * MIB, FILE_BYTES);
+  expect(read(pass, 100, 3)).toMatchObject({ isStream: false, aheadBytes: MIB + 32 * KIB });
+  expect(read(pass, 103, 3).isStream).toBe(true);
+});
+
+test("a column is completed to the usual length of the earlier ones, but only after an index", () => {
+  const [table, other] = [new Pass(), new Pass()];
+  table.add(FILE_BYTES - 64 * KIB, FILE_BYTES, FILE_BYTES);
+  const aheadMib = [4, 30, 4, 4].map((mib, i) => {
+    const { aheadBytes } = read(table, 100 + 100 * i, 1);
+    read(table, 101 + 100 * i, mib - 1);
+    return aheadBytes / MIB;
+  });
+  expect(aheadMib).toEqual([0, 3, 16, 3]);
+  expect([read(other, 100, 2).aheadBytes, read(other, 200, 1).aheadBytes]).toEqual([0, 0]);
+});
+
 test("a reader that leaves its read-ahead unread loses it", () => {
   const pass = new Pass();
   let wastedBytes = 0;
