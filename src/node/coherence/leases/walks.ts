@@ -11,7 +11,7 @@ const PAUSE_MAX_MS = 1_000;
 export class Walks<Who extends object> {
   readonly #walks = new WeakMap<Who, { changes: number; untilMs: number }>();
 
-  /** Records a change that had to recall another session's lease. */
+  /** Records a change, or its request for a range, that had to recall another session's lease. */
   noteRecall(who: Who): void {
     const changes = (this.#current(who)?.changes ?? 0) + 1;
     this.#walks.set(who, { changes, untilMs: performance.now() + PAUSE_MAX_MS });

@@ -20,7 +20,9 @@ export function rangeHandlers(connection: ConnectionState): Pick<HandlerTable, R
       if (request.isWrite) await connection.tenant.grace;
       const session = sessionOf(connection);
       const { ns, ino, isWrite, fetch } = request;
-      const { ranges } = connection.tenant.namespace(ns).leases;
+      const namespace = connection.tenant.namespace(ns);
+      const { ranges } = namespace.leases;
+      if (isWrite) connection.tenant.noteRangeWanted(namespace, session, ino);
       // The node's next run must wait for this session's declaration.
       if (isWrite) connection.services.sessions.uses(session, ns, true);
       const granted = await ranges.lease(session, request, mayLease(session, ns));
