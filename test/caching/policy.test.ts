@@ -80,7 +80,7 @@ test("[POLICY-3] cache_enabled=false: nothing is cached in cache_dir or memory, 
   await using mount = await TestMount.mount(node, { args: ["--cache-dir", cache, "-o", "cache_mode=pinned"] });
   expect(await cacheStats(mount)).toMatchObject({ mode: "bypass", l2: null });
   await runOk("bash", ["-c", "head -c 20000000 /dev/urandom | tee big | cksum > sum"], { cwd: mount.path });
-  await runOk("bash", ["-c", "sync; cksum big >/dev/null; for i in 1 2 3; do cksum < big | cmp - sum; done"], { cwd: mount.path });
+  await runOk("bash", ["-c", "sync big; cksum big >/dev/null; for i in 1 2 3; do cksum < big | cmp - sum; done"], { cwd: mount.path });
   // Read-ahead data that the page cache made unnecessary is dropped after two seconds.
   await untilStats(mount, ({ l1 }) => l1.bytes === 0);
   expect(existsSync(cache)).toBeFalse();

@@ -34,7 +34,7 @@ def write(name, length, marker):
     with open(top + "/" + name, "wb") as f: f.write((marker * (length // len(marker) + 1))[:length])
 write("small", 100, small); write("middle", 50_000, marker); write("large", 20 * 2**20 + 5, marker)
 os.setxattr(top + "/small", "user.a", small * 4)
-os.sync()
+os.fsync(os.open(top, os.O_RDONLY))
 fd = os.open(top + "/direct", os.O_RDWR | os.O_CREAT | os.O_DIRECT); block = mmap.mmap(-1, 2**20); block[:] = marker * (2**20 // len(marker)); os.write(fd, block); os.pread(fd, 4096, 0); os.close(fd)
 for name in ["small", "middle", "large", "direct"]:
     with open(top + "/" + name, "rb") as f:

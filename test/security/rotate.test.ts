@@ -29,7 +29,7 @@ function storedEpochs(node: TestNode): Record<number, number> {
   return counts;
 }
 
-const FILL = (name: string) => ["-c", `for i in 1 2 3; do head -c 200000 /dev/zero | tr '\\0' "${name}" > ${name}$i; done; sync`];
+const FILL = (name: string) => ["-c", `for i in 1 2 3; do head -c 200000 /dev/zero | tr '\\0' "${name}" > ${name}$i; done; sync .`];
 const SUMS = ["-c", "cat a? b? 2>&1 | sha256sum; ls | tr '\\n' ' '"];
 
 test("[CRED-6] a running mount encrypts with a new data key; a mount that has not fetched the key yet still reads that data", async () => {

@@ -145,7 +145,7 @@ function toBatch({ shard }: NamespaceCache, past: PastBatch, { journal, writer: 
       // A process of 0.3.0 has named it by an id without a mark.
       return buffer.isStoredAs(ref, named);
     };
-    batch.unsent.push({ send, discard: () => undefined });
+    batch.unsent.push({ send, release: () => undefined });
   }
   journal.hold(batch, past.position);
   return batch;

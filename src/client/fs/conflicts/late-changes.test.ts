@@ -158,6 +158,26 @@ test(
   TIMEOUT_MS,
 );
 
+const PICTURE = RUN.slice(0, 110_000);
+
+test(
+  "[BUFFER-7] the collected chunk of a batch that has waited is uploaded again, without the cache",
+  async () => {
+    await a.put("first", "");
+    await a.fs.syncAll();
+    a.cutOff();
+    using puts = spyOn(Tenant.prototype, "putChunk");
+    await a.put("f", PICTURE);
+    await until(() => a.opened.writer.buffer.uploads.count === 0, "the upload");
+    const [{ chunks }] = puts.mock.contexts as [Tenant];
+    expect(await chunks.delete(puts.mock.calls[0][1], () => false)).toBe(true);
+    a.opened.client.store.wipe();
+    await a.reconnect();
+    expect([await a.fsync(""), (await b.read("f")) === PICTURE, a.opened.writer.buffer.dirtyCells]).toEqual(["ok", true, 0]);
+  },
+  TIMEOUT_MS,
+);
+
 test(
   "[BUFFER-8] if there is no space for that upload, fsync fails, and the file is stored once there is",
   async () => {

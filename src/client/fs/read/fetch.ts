@@ -30,7 +30,7 @@ export interface FetchMode {
   readonly isStream: boolean;
 }
 
-/** A chunk that only this mount's memory has. */
+/** A chunk that perhaps only this mount's memory has. */
 export interface UnsentContent {
   readonly source: ChunkSource;
   /** Resolves when the owner holds the chunk. @throws FsError */
@@ -99,7 +99,7 @@ export class BlockFetcher {
   /** L1 caches reads and writes (cache_mode other than bypass). */
   readonly caches: boolean;
   readonly reads = new ReadStats();
-  /** Segments that buffered records reference and that the owner does not hold yet. ../write/write-buffer.ts maintains it. */
+  /** Segments that buffered records reference, until their batch is settled. ../write/write-buffer.ts maintains it. */
   readonly unsent = new Map<Segment, UnsentContent>();
   readonly tiers: TieredReads;
   /** The running fetches whose blocks L1 will keep, by the chunk's key in L1. A chunk has few at a time. */
@@ -226,7 +226,7 @@ export class BlockFetcher {
   #fetch(run: Run, { isDirect, isStream }: FetchMode, isKept: boolean): Promise<void> {
     const { source, first, cells } = run;
     for (const cell of cells) this.#isPrefetched[cell] = 0;
-    const read = this.#read(run, this.caches && !isDirect, isStream);
+    const read = this.#read(run, { isDirect, isStream });
     if (!isKept) return read;
     const key = cacheKey(source, isDirect);
     const fetches = this.#fetches.get(key) ?? [];
@@ -248,13 +248,14 @@ export class BlockFetcher {
     return fetch.done;
   }
 
-  #read({ source: { ref, key }, first, cells }: Run, isCached: boolean, isStream: boolean): Promise<void> {
+  #read({ source: { ref, key }, first, cells }: Run, { isDirect, isStream }: FetchMode): Promise<void> {
     for (const [segment, unsent] of this.unsent) {
-      if (unsent.source.key !== key) continue;
+      if (unsent.source.key !== key || (isDirect && segment.stored !== null)) continue;
       const { blocks } = segment;
       for (const [i, cell] of cells.entries()) this.arena.bytes(cell).set(blocks[first + i] as Uint8Array);
       return Promise.resolve();
     }
+    const isCached = this.caches && !isDirect;
     return isCached ? this.tiers.read(ref, first, cells, isStream) : this.tiers.readDirect(ref, first, cells, isStream);
   }
 

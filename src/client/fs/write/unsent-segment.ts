@@ -3,6 +3,7 @@
  * disk, or for the owner's response to a receipt.
  */
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { UnsentChunk } from "../shard/change.ts";
@@ -12,10 +13,13 @@ export class UnsentSegment implements UnsentChunk {
   readonly segment: Segment;
   readonly ref: ChunkRef;
   readonly source: ChunkSource;
+  readonly mayWait: boolean;
   readonly #buffer: WriteBuffer;
 
-  /** `segment` must belong to a frozen layer, so that its bytes cannot change. */
-  constructor(buffer: WriteBuffer, segment: Segment) {
+  /** `segment` must belong to `layer`, which is frozen, so that its bytes cannot change. */
+  constructor(buffer: WriteBuffer, segment: Segment, layer: DirtyLayer) {
+    // The mount no longer has the plaintext of a segment that is stored.
+    this.mayWait = buffer.hasSpaceForWaiting && layer.segments.values().every(({ stored }) => stored === null);
     this.#buffer = buffer;
     this.segment = segment;
     this.ref = segment.receipt?.source.ref ?? buffer.refOf(segment);
@@ -45,7 +49,7 @@ export class UnsentSegment implements UnsentChunk {
     return this.#buffer.isStoredAs(ref, [this.ref.id]);
   }
 
-  discard(): void {
+  release(): void {
     const release = (): void => this.#buffer.release(this.segment);
     if (this.segment.upload === null) release();
     else this.segment.upload.then(release, release);
