@@ -54,8 +54,8 @@ const PRELUDE = py`
 interface Pattern {
   readonly prepare?: string;
   readonly work: string;
-  /** The limits on the node's requests, on the uploads among them, and on the traffic. */
-  readonly atMost: { requests?: number; uploads?: number; mib?: number };
+  /** The limits on the node's requests, on the uploads and commits among them, and on the traffic. */
+  readonly atMost: { requests?: number; uploads?: number; commits?: number; mib?: number };
 }
 
 const PATTERNS: Record<string, Pattern> = {
@@ -66,12 +66,13 @@ const PATTERNS: Record<string, Pattern> = {
   },
   "saving 80 results from 4 mounts in one directory, by a test, a write and a rename": {
     work: py`
-      def save(rank):
-          for i in range(20):
-              path = f"{MOUNTS[rank]}/{rank}.{i}"
-              assert not os.path.exists(path); put(f"{path}.tmp"); os.rename(f"{path}.tmp", path)
-              if i >= 2: time.sleep(random.Random(path).uniform(0.1, 0.7))
-      list(concurrent.futures.ThreadPoolExecutor(4).map(save, range(4)))
+      def save(rank, i):
+          path = f"{MOUNTS[rank]}/{rank}.{i}"
+          assert not os.path.exists(path); put(f"{path}.tmp"); os.rename(f"{path}.tmp", path)
+      list(concurrent.futures.ThreadPoolExecutor(4).map(lambda rank: [save(rank, i) for i in range(3)], range(4)))
+      # Only the first saves collide. A collision costs more requests, and a busy machine would cause further ones.
+      for i in range(3, 20):
+          for rank in range(4): time.sleep(0.05); save(rank, i)
     `,
     atMost: { requests: 12 * 80 },
   },
@@ -129,6 +130,45 @@ const PATTERNS: Record<string, Pattern> = {
     work: 'sh(f"rm -r {there}/output"); assert os.listdir(here) == []',
     atMost: { requests: 150 },
   },
+  "rewriting 300 outputs that another mount has created": {
+    prepare: "fill(here, 300, 1000)",
+    work: 'fill(there, 300, 2000); assert get(f"{there}/299") == content(299, 2000)',
+    atMost: { requests: 150 },
+  },
+  "saving 200 pictures of 110 KB": {
+    work: 'for i in range(200): put(f"{here}/{i}", content(i, 110_000)); time.sleep(0.005)',
+    atMost: { commits: 60 },
+  },
+  "reading 3 clips of 1 MiB from a video, in pieces of 32 KiB": {
+    prepare: 'put(f"{here}/video", content("video", 64 << 20))',
+    work: py`
+      data, file = content("video", 64 << 20), os.open(f"{there}/video", os.O_RDONLY)
+      for start in 0, 45, 5, 25:
+          for at in range(start << 20, start + 1 << 20, 32 << 10) if start else [0]:
+              assert os.pread(file, 32 << 10, at) == data[at:at + (32 << 10)]
+          time.sleep(0.2)
+    `,
+    atMost: { mib: 18 },
+  },
+  "reading 64 MiB after the headers of 120 other files": {
+    prepare: py`
+      put(f"{here}/weights", content("weights", 64 << 20)); fill(here, 120, 100)
+      for i in range(120):
+          os.truncate(f"{here}/{i}", 5 << 20)
+          with open(f"{there}/{i}", "rb", 128 << 10) as file: assert file.read(100) == content(i, 100)
+    `,
+    work: 'assert get(f"{there}/weights") == content("weights", 64 << 20)',
+    atMost: { requests: 64 },
+  },
+  "reading 8 columns of 4 MiB after a table's footer": {
+    prepare: 'put(f"{here}/table", content("table", 100 << 20))',
+    work: py`
+      data, file, column = content("table", 100 << 20), os.open(f"{MOUNTS[2]}/table", os.O_RDONLY), (4 << 20) + 1234
+      os.pread(file, 64 << 10, len(data) - (64 << 10))
+      for at in [group * 3 * column + 4 for group in (3, 0, 5, 1, 7, 4, 2, 6)]: assert os.pread(file, column, at) == data[at:at + column]
+    `,
+    atMost: { requests: 44, mib: 54 },
+  },
 };
 
 async function costsSoFar(): Promise<Required<Pattern["atMost"]>> {
@@ -137,7 +177,12 @@ async function costsSoFar(): Promise<Required<Pattern["atMost"]>> {
     metrics
       .matchAll(new RegExp(`^kiseki_node_request_duration_seconds_count\\{tenant="t",operation="${operations}"\\} (.+)$`, "gm"))
       .reduce((sum, [, value]) => sum + Number(value), 0);
-  return { requests: sumOf(`(?!(?:${PERIODIC})")\\w+`), uploads: sumOf("chunkPut"), mib: relay.carriedBytes / MIB };
+  return {
+    requests: sumOf(`(?!(?:${PERIODIC})")\\w+`),
+    uploads: sumOf("chunkPut"),
+    commits: sumOf("commit"),
+    mib: relay.carriedBytes / MIB,
+  };
 }
 
 test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, { prepare = "", work, atMost }) => {
