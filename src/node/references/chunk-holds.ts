@@ -219,6 +219,11 @@ export class ChunkHolds {
     return this.#loose.has(name) || this.#postponed.has(name);
   }
 
+  /** Whether released chunks wait for garbage collection, or it may still be deleting some. */
+  get hasLoose(): boolean {
+    return this.#loose.size + this.#taken.size > 0;
+  }
+
   /** The rest of the queue is for the chunks that sessions release, which nothing else lists. */
   get isCrowded(): boolean {
     return this.#loose.size + this.#postponed.size >= LOOSE_MAX / 2;

@@ -20,8 +20,10 @@ import { type SpaceBound, spareBytes } from "./spare-share.ts";
 const LOAN_MAX_BYTES = 64 * MIB;
 const LOAN_MAX_MS = 60_000;
 const SESSION_LOANS_MAX = 16;
-/** Within this time after a loan, a mount has returned its idle credit, and the node has collected the copies that were not committed. */
+/** Within this time after a loan, a mount has returned its idle credit, and has released the copies that it has not committed. */
 const SETTLE_MS = 4_000;
+/** For this much longer, released chunks count as such copies. By then garbage collection has deleted them, at its default grace period. */
+const DISCARDED_MS = 120_000;
 /** A recall stops new loans for this long. A write that still waits repeats it sooner. */
 const RECALL_MS = 1_000;
 /** Writes stop waiting if the space has not come back in this time, as when the store refuses deletions. */
@@ -109,7 +111,8 @@ export class SpareSpace {
 
   #recallFrom(tenant: SpaceTenant, session: Session): boolean {
     const [work, nowMs] = [this.#workOf(tenant), performance.now()];
-    const isCollectable = tenant.replaced.garbageBytes > 0 && !this.#collector.isHeld;
+    const hasDiscarded = tenant.holds.hasLoose && nowMs < work.settledAtMs + DISCARDED_MS;
+    const isCollectable = (tenant.replaced.garbageBytes > 0 || hasDiscarded) && !this.#collector.isHeld;
     if (work.loans.length === 0 && nowMs >= work.settledAtMs && !isCollectable) return false;
     const firstMs = work.recall !== null && nowMs - work.recall.lastMs < RECALL_MAX_MS ? work.recall.firstMs : nowMs;
     work.recall = { session, firstMs, lastMs: nowMs };
@@ -153,7 +156,7 @@ export class SpareSpace {
 
   /** Returns the tenant's state, and drops the loans that have expired. */
   #workOf(tenant: SpaceTenant): Work {
-    const work = this.#work.getOrInsertComputed(tenant, () => ({ loans: [], settledAtMs: 0, recall: null }));
+    const work = this.#work.getOrInsertComputed(tenant, () => ({ loans: [], settledAtMs: Number.NEGATIVE_INFINITY, recall: null }));
     work.loans = work.loans.filter(({ session, endMs }) => !session.ended && performance.now() < endMs);
     return work;
   }

@@ -14,6 +14,8 @@ import { surveyStored } from "./survey.ts";
 const REGIONS = 3;
 const ROW_BYTES = 64 * KIB;
 const ROWS = 32;
+/** The node counts on the end of any loan to return space for 4 s. */
+const SETTLED_MS = 4_200;
 const FILE_BYTES = REGIONS * ROWS * ROW_BYTES;
 
 let node: TestNode;
@@ -24,7 +26,7 @@ let file: OpenFile;
 let rows: Map<number, string>;
 
 beforeAll(async () => {
-  node = await TestNode.start({ gcGraceMs: 100 });
+  node = await TestNode.start();
 });
 afterAll(() => node.stop());
 
@@ -82,10 +84,12 @@ test.each([
   await expectContent();
 });
 
-test("[COMPACT-10] an interruption returns the space of all copies", async () => {
-  const before = await usedBytes();
+test("[COMPACT-10] an interruption returns the space of all copies to a later write", async () => {
+  await leaveFree(8 * FILE_BYTES);
   expect(await outcomeOf(compact(nearTheEnd(() => Promise.reject(new FsError("EINTR")))))).toBe("EINTR");
-  await until(async () => (await usedBytes()) === before, "the copies to be collected");
+  await Bun.sleep(SETTLED_MS);
+  const { ino, handle } = await b.open("other");
+  expect(await outcomeOf(b.fs.fallocate(b.caller, ino, handle, 0, 0, 7.5 * FILE_BYTES))).toBe("ok");
   await expectContent();
 });
 
@@ -118,6 +122,9 @@ test("[COMPACT-2] a write during the ordering stays, and no dead bytes do", asyn
     await a.fs.fsync(a.caller, file.ino, file.handle);
   };
   await compact(nearTheEnd(overwrite));
-  await until(async () => (await usedBytes()) < 1.01 * FILE_BYTES, "the old chunks and unused copies to be collected");
+  await until(async () => {
+    await node.node.maintenance.collector.collect(0);
+    return (await usedBytes()) < 1.01 * FILE_BYTES;
+  }, "the old chunks and unused copies to be collected");
   await expectContent();
 });
