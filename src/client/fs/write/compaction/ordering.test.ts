@@ -84,12 +84,20 @@ test.each([
   await expectContent();
 });
 
-test("[COMPACT-10] an interruption returns the space of all copies to a later write", async () => {
+test("[COMPACT-10] an interrupted command, whose job only pauses, returns the space of all copies to a later write", async () => {
   await leaveFree(8 * FILE_BYTES);
-  expect(await outcomeOf(compact(nearTheEnd(() => Promise.reject(new FsError("EINTR")))))).toBe("EINTR");
+  const [paused, dropped] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const pause = (): Promise<void> => {
+    paused.resolve();
+    return dropped.promise;
+  };
+  const outcome = outcomeOf(compact(nearTheEnd(pause)));
+  await paused.promise;
   await Bun.sleep(SETTLED_MS);
   const { ino, handle } = await b.open("other");
   expect(await outcomeOf(b.fs.fallocate(b.caller, ino, handle, 0, 0, 7.5 * FILE_BYTES))).toBe("ok");
+  dropped.reject(new FsError("EINTR"));
+  expect(await outcome).toBe("EINTR");
   await expectContent();
 });
 

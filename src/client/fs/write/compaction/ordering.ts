@@ -4,6 +4,7 @@
  * write that needs it, or after an interruption.
  */
 import { batchesOf } from "#common/async/batches.ts";
+import { withTimeout } from "#common/async/timeout.ts";
 import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { NamespaceCache } from "../../inodes/namespace.ts";
 import { FsError } from "../../posix/errno.ts";
@@ -23,6 +24,11 @@ const SPARE_PART = 1 / 4;
 const REGIONS_AT_ONCE = 1_024;
 /** A wait for spare space may only be one for the garbage of the previous file, so the copying starts over. */
 const ATTEMPTS_MAX = 3;
+/**
+ * A report of progress waits while its command is suspended or has been interrupted. The copies are discarded after this time, which is
+ * within the 4 s for which the node makes a refused write wait after a loan.
+ */
+const PAUSE_MAX_MS = 3_000;
 
 export class Ordering {
   readonly #tools: CompactionTools;
@@ -35,6 +41,8 @@ export class Ordering {
   /** SpareLoans.recalls at the start. */
   readonly #recalls: number;
   #committedBytes = 0;
+  /** Resolves to true when the command has taken the last report of progress. */
+  #reported = Promise.resolve(true);
 
   constructor(tools: CompactionTools, namespace: NamespaceCache, file: FileCopier, survey: Survey, onStep?: OnStep) {
     this.#tools = tools;
@@ -63,6 +71,7 @@ export class Ordering {
         return true;
       } catch (error) {
         if (!(error instanceof FsError && ["EAGAIN", "EDQUOT", "ENOSPC"].includes(error.code))) throw error;
+        await this.#reported;
         if (error.code !== "EAGAIN") break;
       }
     }
@@ -109,7 +118,8 @@ export class Ordering {
   async #borrow(heldBytes: number): Promise<Loan> {
     const { scatteredBytes } = this.#survey;
     const copiedBytes = this.#committedBytes + heldBytes;
-    await this.#onStep?.(copiedBytes, scatteredBytes);
+    this.#reported = Promise.resolve(this.#onStep?.(copiedBytes, scatteredBytes)).then(() => true);
+    if ((await (heldBytes > 0 ? withTimeout(this.#reported, PAUSE_MAX_MS) : this.#reported)) !== true) throw new FsError("EAGAIN");
     const { freeBytes } = await this.#namespace.shard.statfs();
     // The node lets a mount's work go on while a write of the same mount waits, so this checks for such a write itself.
     if (scatteredBytes > (freeBytes + copiedBytes) * SPARE_PART || this.#tools.loans.recalls !== this.#recalls) throw new FsError("ENOSPC");
