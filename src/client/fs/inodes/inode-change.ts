@@ -46,7 +46,8 @@ export async function changeInode(namespace: NamespaceCache, inode: Inode, build
       ...rest,
       checks: inode.isDirectory ? [basis, { kind: "present", key: inodeKey(inode.number) }] : [basis],
       puts: [...puts, inodePut(inode.number, attributes)],
-      leases: inode.isLeased ? [] : [inode.number],
+      // The version does not cover a directory's counters, so a lease would make outdated ones count as current.
+      leases: inode.isLeased || inode.isDirectory ? [] : [inode.number],
       isKnown,
     });
     if (result.ok) {
