@@ -3,8 +3,8 @@ import type { FileOpener } from "./file-opener.ts";
 import type { Inode } from "./inodes/inode.ts";
 import type { RemovalChecks } from "./names/entries.ts";
 import type { RetriedCalls } from "./names/retried-calls.ts";
-import { AccessChecks } from "./posix/access.ts";
-import { FsError } from "./posix/errno.ts";
+import { AccessChecks, OTHER_VICTIM } from "./posix/access.ts";
+import { FsError, isStale } from "./posix/errno.ts";
 import { type Attr, type Caller, type CreatedFile, type Name, OpenFlag, RenameFlag } from "./posix/vfs.ts";
 import { FileType } from "./records/inode-record.ts";
 import { hashOfPlaceholder } from "./shard/corruption.ts";
@@ -61,16 +61,23 @@ export class NameCalls {
     if (removed !== null) volume.forgetDeleted(removed);
   }
 
-  async rmdir(caller: Caller, parent: number, name: Name): Promise<void> {
+  async rmdir(caller: Caller, parent: number, name: Name, victim?: number): Promise<void> {
     const { trash, tree, reserved } = this.#volumes.writable(parent);
     const directory = await this.#volumes.directory(parent);
-    const access = this.#access(caller);
     if (reserved.has(directory)) await reserved.prune(directory, name);
     const remove = (checks: RemovalChecks): Promise<Inode> => tree.rmdir(directory, name, caller.request, checks);
-    await (trash === null ? remove(access) : trash.remove(directory, name, access, remove));
+    await this.#sparing(caller, victim, (access) => (trash === null ? remove(access) : trash.remove(directory, name, access, remove)));
   }
 
-  async rename(caller: Caller, parent: number, name: Name, newParent: number, newName: Name, flags: number): Promise<void> {
+  async rename(
+    caller: Caller,
+    parent: number,
+    name: Name,
+    newParent: number,
+    newName: Name,
+    flags: number,
+    victim?: number,
+  ): Promise<void> {
     if ((flags & ~RENAME_FLAGS_KNOWN) !== 0 || ((flags & RenameFlag.EXCHANGE) !== 0 && flags !== RenameFlag.EXCHANGE))
       throw new FsError("EINVAL");
     requireNewName(newName);
@@ -83,12 +90,13 @@ export class NameCalls {
     reserved.requireMayName(caller, newDir, newName);
     const from = reserved.isDay(dir) ? await reserved.holderOf(dir, name) : dir;
     const to = reserved.isDay(newDir) ? await reserved.holderOf(newDir, newName) : newDir;
-    const access = this.#access(caller);
     const whiteoutBy = (flags & RenameFlag.WHITEOUT) === 0 ? undefined : caller;
     const rename = (checks: RemovalChecks): Promise<Inode | null> =>
       tree.rename(from, name, to, newName, flags, caller.request, checks, whiteoutBy);
     const mayReplace = (flags & ~RenameFlag.WHITEOUT) === 0 && to === newDir;
-    const replaced = await (trash !== null && mayReplace ? trash.remove(to, newName, access, rename) : rename(access));
+    const replaced = await this.#sparing(caller, victim, (access) =>
+      trash !== null && mayReplace ? trash.remove(to, newName, access, rename) : rename(access),
+    );
     if (replaced !== null) volume.forgetDeleted(replaced);
   }
 
@@ -125,8 +133,27 @@ export class NameCalls {
     return { attr: inode, opened: await this.#opener.register(volume, inode, flags) };
   }
 
-  #access(caller: Caller): AccessChecks {
-    return new AccessChecks(caller, this.#retries.of(caller.pid));
+  /** Runs a removal that must hit `victim` (see Vfs.rmdir), unless another mount has removed that directory already. */
+  async #sparing<T>(caller: Caller, victim: number | undefined, remove: (access: AccessChecks) => Promise<T>): Promise<T> {
+    try {
+      return await remove(this.#access(caller, victim));
+    } catch (error) {
+      if (error !== OTHER_VICTIM || victim === undefined || (await this.#exists(victim))) throw error;
+      return await remove(this.#access(caller));
+    }
+  }
+
+  async #exists(directory: number): Promise<boolean> {
+    try {
+      return !(await this.#volumes.inode(directory)).isOrphan;
+    } catch (error) {
+      if (isStale(error)) return false;
+      throw error;
+    }
+  }
+
+  #access(caller: Caller, victim?: number): AccessChecks {
+    return new AccessChecks(caller, this.#retries.of(caller.pid), victim);
   }
 }
 

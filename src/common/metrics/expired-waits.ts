@@ -9,7 +9,15 @@ import type { Logger } from "#common/log.ts";
 /** These waits expire only if a process is stopped, a node is unreachable, or kiseki has a bug. */
 const UNEXPECTED = ["probe", "kernel_size", "inode_lock", "notifier"] as const;
 /** These waits can expire on a healthy mount, because FUSE does not show whether the awaited event can come. */
-const BY_DESIGN = ["untraced_lock", "write_during_cut", "write_during_open", "writeback", "retried_lookup", "locked_directory"] as const;
+const BY_DESIGN = [
+  "untraced_lock",
+  "write_during_cut",
+  "write_during_open",
+  "writeback",
+  "retried_lookup",
+  "locked_directory",
+  "locked_names",
+] as const;
 
 export type KernelWait = (typeof UNEXPECTED)[number] | (typeof BY_DESIGN)[number];
 

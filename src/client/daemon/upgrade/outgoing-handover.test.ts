@@ -56,7 +56,6 @@ function mountOf(onTaken: () => Promise<void> = async () => undefined) {
       markHandedOver: () => undefined,
       leave: () => undefined,
     },
-    kernel: { endAllNames: () => undefined },
     log: { info: () => undefined, warn: () => undefined },
     stop: new AbortController().signal,
     onTaken,

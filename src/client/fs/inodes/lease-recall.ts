@@ -61,6 +61,8 @@ export class LeaseRecall {
   async #invalidate(numbers: readonly number[], isReclaim: boolean): Promise<void> {
     this.#cache.shard.recalled(numbers);
     this.#cache.order.changed(numbers);
+    // A later response can already show a renamed file under its new name, while a call still has the old one (fuse/ops/rename-race.ts).
+    if (!isReclaim) for (const number of numbers) void this.#cache.kernel?.endNames(this.#cache.mountIno(number));
     const isOverdue = !this.#cache.leasesHold();
     if (isOverdue) this.overdue++;
     // Let the responses that arrived before the recall be processed first, because they are older.

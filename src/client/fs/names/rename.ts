@@ -61,6 +61,7 @@ export class Renamer {
       }
       access?.requireMayRemove(from, name, source.inode);
       if (target !== null) access?.requireMayRemove(to, newName, target.inode);
+      access?.requireVictim?.(target?.inode ?? null);
       if (from !== to && source.inode.isDirectory) access?.requireMayReparent(from, name, source.inode);
       if (from !== to && exchange && target?.inode.isDirectory === true) access?.requireMayReparent(to, newName, target.inode);
       const change = { ...emptyChange(), request };
@@ -147,7 +148,7 @@ export class Renamer {
       this.#entries.isKnown(from, name, source) &&
       this.#entries.isKnown(to, newName, target) &&
       (replaced?.isDirectory !== true || this.#entries.namespace.directories.isKnownEmpty(replaced));
-    const result = await this.#entries.namespace.shard.commit({ ...change, isKnown });
+    const result = await this.#entries.namespace.shard.commit({ ...change, isKnown, leases: isKnown ? [] : this.#cachedOf(from, to) });
     if (!result.ok) {
       if (result.failed.length === 1 && result.failed.every((check) => check === targetIsEmpty)) throw new FsError("ENOTEMPTY");
       return "conflict";
@@ -192,7 +193,7 @@ export class Renamer {
     const links = (source.inode.isDirectory ? 1 : 0) - (target.inode.isDirectory ? 1 : 0);
     if (from === to) change.bumps.push(bump(from, 0, 0, time));
     else change.bumps.push(bump(from, -links, 0, time), bump(to, links, 0, time));
-    const result = await shard.commit(change);
+    const result = await shard.commit({ ...change, leases: this.#cachedOf(from, to) });
     if (!result.ok) return "conflict";
     this.#entries.entriesChanged(from === to ? [from] : [from, to], result.counters);
     source.inode.committed(result.seq, one);
@@ -202,6 +203,12 @@ export class Renamer {
     from.directory.apply(name, entryOf(target.inode, result.seq, oldHash));
     to.directory.apply(newName, entryOf(source.inode, result.seq, newHash));
     return null;
+  }
+
+  /** The kernel keeps a renamed dentry cached, so its new directory needs a lease, even if it is contended. */
+  #cachedOf(from: Inode, to: Inode): number[] {
+    const { kernel } = this.#entries.namespace;
+    return from === to ? [] : [from, to].filter(({ ino }) => kernel?.cachesNames?.(ino) === true).map(({ number }) => number);
   }
 
   /** Adds checks that keep concurrent renames from moving `dir` inside `moved`. Throws EINVAL if it is already there. */

@@ -272,6 +272,7 @@ export class Tree {
       if (!inode.isDirectory) throw new FsError("ENOTDIR");
       requireMayRemove(dir, inode);
       access?.requireMayRemove(dir, name, inode);
+      access?.requireVictim?.(inode);
       const isEmpty: Check = { kind: "empty", prefix: dentryPrefix(inode.number) };
       const entryIsUnchanged = this.#entries.entryIs(dir, name, found.entry);
       const result = await this.#namespace.shard.commit({

@@ -13,6 +13,9 @@ const STICKY = 0o1000;
 const READ = 0o4;
 const WRITE = 0o2;
 
+/** The kernel would mark another directory as deleted than the one that the call removes. */
+export const OTHER_VICTIM = new FsError("ESTALE");
+
 /** The lookups of a call's second attempt. */
 export interface SecondLookups {
   /**
@@ -26,8 +29,11 @@ export interface SecondLookups {
 export class AccessChecks {
   readonly #caller: Caller;
   readonly #lookups: SecondLookups | undefined;
+  readonly #victim: number | undefined;
 
-  constructor(caller: Caller, lookups: SecondLookups | undefined) {
+  /** `victim`: see Vfs.rmdir. */
+  constructor(caller: Caller, lookups: SecondLookups | undefined, victim?: number) {
+    this.#victim = victim;
     this.#caller = caller;
     this.#lookups = lookups;
   }
@@ -46,6 +52,11 @@ export class AccessChecks {
     const { uid } = this.#caller;
     if ((directory.mode & STICKY) === 0 || uid === 0 || uid === inode.uid || uid === directory.uid) return;
     this.#requireChecked(directory, name, inode, "EPERM");
+  }
+
+  /** An rmdir or a rename has found this inode to remove, or none. @throws OTHER_VICTIM */
+  requireVictim(inode: Attr | null): void {
+    if (this.#victim !== undefined && this.#victim !== inode?.ino) throw OTHER_VICTIM;
   }
 
   /** A directory gets another parent, which changes its ".." entry. @throws FsError ESTALE, EACCES */

@@ -1,102 +1,153 @@
 import { expect, test } from "bun:test";
+import { KEPT_BARS_BYTES, KeptBars } from "#client/supervisor/kept-bars.ts";
 import { KernelNames } from "./dentry-tracker.ts";
 
-function recording(keptMs = 60_000): { names: KernelNames; ended: string[] } {
-  const ended: string[] = [];
-  const names = new KernelNames(keptMs, async (directory, name) => void ended.push(`${directory}/${name}`));
-  return { names, ended };
+function recording(keptMs = 60_000, notes = new KeptBars(new Uint8Array(KEPT_BARS_BYTES))) {
+  const ended = [];
+  const kernel = {
+    endName: async (directory, name) => void ended.push(`${directory}/${name}`),
+    endAttributes: async (directory) => void ended.push(`attributes of ${directory}`),
+  };
+  return { names: new KernelNames(keptMs, kernel, null, notes), ended, notes };
 }
 
 test("exactly the names cached from a directory are invalidated, once each", async () => {
   const { names, ended } = recording();
-  for (const name of ["a", "b", "a"]) expect(names.given(1, name)).toBe(true);
-  expect(names.given(2, "a")).toBe(true);
+  for (const name of ["a", "b", "a"]) expect(names.given(1, name, null)).toBe(true);
+  expect(names.given(2, "a", 7)).toBe(true);
   await names.end(1);
   await names.end(1);
   await names.end(3);
   expect(ended).toEqual(["1/a", "1/b"]);
-  expect(names.given(1, "a")).toBe(false);
-  expect(names.given(2, "b")).toBe(true);
+  expect(names.given(1, "a", null)).toBe(false);
+  expect(names.given(2, "b", null)).toBe(true);
 });
 
 test("with a zero timeout no name is cached", () => {
-  expect(recording(0).names.given(1, "a")).toBe(false);
+  expect(recording(0).names.given(1, "a", null)).toBe(false);
 });
 
-test("a renamed entry stays cached under its new name only if that is held", async () => {
+test("a renamed entry is tracked under its new name from the start, and stays cached only if that is held", async () => {
   const { names, ended } = recording();
-  names.given(1, "a");
-  names.moved(1, "a", 2, "b", true);
-  names.moved(1, "unknown", 2, "c", true);
+  names.given(1, "a", 7);
+  expect([names.moves(1, "unknown", 2, "c"), names.hasNames(2)]).toEqual([false, false]);
+  expect([names.moves(1, "a", 2, "b"), names.hasNames(2)]).toEqual([true, true]);
+  names.moved(1, 2, true);
+  expect(ended).toEqual([]);
   await names.end(2);
   expect(ended).toEqual(["2/b"]);
-  names.moved(1, "a", 3, "d", false);
+  names.moves(1, "a", 3, "d");
+  names.moved(1, 3, false);
   expect(ended).toEqual(["2/b", "3/d"]);
 });
 
-test("invalidation waits for the call that holds the directory, and a later call yields to it", async () => {
-  const { names, ended } = recording();
-  names.given(1, "a");
-  const call = names.enter(1, true, 9);
-  const ending = names.end(1);
-  await Bun.sleep(1);
-  expect(ended).toEqual([]);
-  expect(names.yieldTo([2])).toBe(false);
-  expect(names.endingFor(9, 1)).toBeNull();
-  expect(names.yieldTo([1, 2])).toBe(true);
-  // The kernel repeats it once.
-  expect(names.endingFor(9, 1)).not.toBeNull();
-  expect(names.endingFor(8, 1)).toBeNull();
-  names.leave(call);
-  await ending;
-  expect(ended).toEqual(["1/a"]);
-  expect(names.yieldTo([1])).toBe(false);
+test("a rename out of a barred directory bars the new one", async () => {
+  const { names } = recording();
+  names.given(1, "a", 7);
+  const calls = [names.enter(1, false, 9), names.enter(2, false, 9)];
+  await names.end(1);
+  expect(names.moves(1, "a", 2, "b")).toBe(true);
+  names.moved(1, 2, true);
+  expect(names.expiries.of(2).bar).toBe("raised");
+  for (const call of calls) names.leave(call);
+  await names.expiries.allOver();
 });
 
-test("a retried call is not retried again, and invalidation does not wait for it", async () => {
-  const { names } = recording();
-  for (const [directory, isRepeated] of [
-    [1, false],
-    [2, true],
-  ] as const) {
-    names.given(directory, "a");
-    const call = names.enter(directory, true, 9);
-    const ending = names.end(directory);
-    expect(names.yieldTo([directory])).toBe(!isRepeated);
-    if (isRepeated) await ending;
-    names.leave(call);
-    await ending;
-  }
+test("a call that holds the directory yields to the expiry once, and its other directory's names expire too", async () => {
+  const { names, ended } = recording();
+  names.given(1, "a", 7);
+  names.given(2, "b", 8);
+  const calls = [names.enter(1, true, 9), names.enter(2, true, 9)];
+  const ending = names.end(1);
+  expect(names.yieldTo([2])).toBe(false);
+  expect(names.yieldTo([1, 2])).toBe(true);
+  expect([names.isFirstAttempt(9), names.isFirstAttempt(8), ended]).toEqual([false, true, []]);
+  for (const call of calls) names.leave(call);
+  await ending;
+  await names.expiries.allOver();
+  expect(ended).toEqual(["1/a", "2/b"]);
+  expect(names.yieldTo([1])).toBe(false);
   names.finished(9);
-  names.given(3, "a");
-  names.enter(3, true, 9);
-  void names.end(3);
-  expect(names.yieldTo([3])).toBe(true);
+  expect(names.isFirstAttempt(9)).toBe(true);
 });
 
 test.each([
-  ["for a call that the kernel does not repeat, nobody waits", false, true],
-  ["nor where the change was answered before: it can't fail", true, false],
-])("%s", async (_what, isRepeatable, mayFail) => {
-  const { names, ended } = recording();
-  names.given(1, "a");
-  const call = names.enter(1, isRepeatable, 9);
+  ["the kernel does not repeat the call", false, true, 9],
+  ["the call has returned already", true, false, 9],
+  ["it is the second attempt", true, true, 8],
+  ["the caller's pid is unseen", true, true, 0],
+])("the directory is barred at once if %s", async (_what, isRepeatable, mayFail, pid) => {
+  const { names, ended, notes } = recording();
+  names.repeats(8);
+  names.given(1, "a", 7);
+  const call = names.enter(1, isRepeatable, pid);
   const ending = names.end(1);
   expect(names.yieldTo([1], mayFail)).toBe(false);
+  expect([names.expiries.of(1).bar, notes.bars.length]).toEqual(["raised", 1]);
   await ending;
-  expect(ended).toEqual([]);
+  expect(ended).toEqual(["attributes of 1"]);
   names.leave(call);
-  await Bun.sleep(1);
-  expect(ended).toEqual(["1/a"]);
+  await names.expiries.allOver();
+  expect([ended.at(-1), names.expiries.of(1), notes.bars]).toEqual(["1/a", undefined, []]);
+});
+
+test("behind a call that never ends, the bar lasts until the names have timed out, also in the next process", async () => {
+  const { names, notes } = recording(100);
+  const givenAtMs = performance.now();
+  names.given(1, "a", 7);
+  names.enter(1, false, 9);
+  void names.end(1);
+  names.expiries.bar(1);
+  names.expiries.close();
+
+  const next = recording(100, notes);
+  next.names.expiries.inherit(next.names.lifeMs);
+  expect([next.names.expiries.of(1).bar, next.ended]).toEqual(["inherited", ["attributes of 1"]]);
+  await Promise.race([names.expiries.allOver(), next.names.expiries.allOver()]);
+  expect(performance.now() - givenAtMs).toBeGreaterThan(500);
+  await next.names.expiries.allOver();
+  expect(notes.bars).toEqual([]);
+});
+
+test("a directory is not barred if the bar could not be noted", () => {
+  const { names } = recording();
+  const bars = Array.from({ length: 65 }, (_, i) => {
+    names.given(i + 1, "a", null);
+    const call = names.enter(i + 1, false, 9);
+    void names.end(i + 1);
+    names.yieldTo([i + 1]);
+    names.leave(call);
+    return names.expiries.of(i + 1).bar;
+  });
+  expect(bars).toEqual([...Array(64).fill("raised"), "none"]);
+});
+
+test("an inode's other names are known until they have expired", async () => {
+  const { names } = recording();
+  names.given(1, "a", 7);
+  const ending = names.end(1);
+  const hasOther = (directory, name) => names.expiries.hasOtherName(7, directory, name);
+  expect([hasOther(1, "a"), hasOther(1, "b"), hasOther(2, "a")]).toEqual([false, true, true]);
+  await ending;
+  expect(hasOther(2, "a")).toBe(false);
+});
+
+test("before a handover all names expire, and none is cached until it is given up", async () => {
+  const { names, ended } = recording();
+  names.given(1, "a", 7);
+  await names.suspend();
+  expect([ended, names.given(2, "b", 8)]).toEqual([["1/a"], false]);
+  names.resume();
+  expect(names.given(2, "b", 8)).toBe(true);
 });
 
 test("a waiter is woken by a call's reply, also with a concurrent call in the directory", async () => {
   const { names, ended } = recording();
-  names.given(1, "a");
+  names.given(1, "a", null);
   const call = names.enter(1, true, 9);
   const ending = names.end(1);
   names.leave(names.enter(1, false, 8));
   names.leave(call);
   await ending;
-  expect(ended).toEqual(["1/a"]);
+  expect(ended.at(-1)).toBe("1/a");
 });

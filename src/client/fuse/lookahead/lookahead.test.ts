@@ -6,10 +6,12 @@ import { Lookahead } from "./lookahead.ts";
 
 const DIRECTORY = 2 ** 40 + 5;
 
+const KERNEL = { endName: async () => {}, endAttributes: async () => {} };
+
 afterEach(releaseClock);
 
 /** Returns the handles that this many lookups have listed. */
-function listedBy(lookups, { entries = 500, apartMs = 0.1, names = new KernelNames(5_000, async () => {}) } = {}) {
+function listedBy(lookups, { entries = 500, apartMs = 0.1, names = new KernelNames(5_000, KERNEL) } = {}) {
   const listed = [];
   const lookahead = new Lookahead({
     vfs: { heldDirectory: () => (entries === null ? null : { entries, handleTag: 77 }) },
@@ -38,15 +40,15 @@ test("nothing is listed for a slow application, or in a directory that is small 
 });
 
 test("where dentries never expire, slower lookups list their directory too", () => {
-  const names = new KernelNames(5_000, async () => {}, new ImmutableCache({ rootIno: 1 }));
+  const names = new KernelNames(5_000, KERNEL, new ImmutableCache({ rootIno: 1 }));
   expect([50, 200].map((apartMs) => listedBy(16, { apartMs, names }).length)).toEqual([1, 0]);
 });
 
 test("nothing is listed if the kernel would not keep the dentries", async () => {
-  const disabled = new KernelNames(5_000, async () => {});
+  const disabled = new KernelNames(5_000, KERNEL);
   disabled.disable();
-  const changing = new KernelNames(5_000, async () => {});
-  changing.given(DIRECTORY, "a");
+  const changing = new KernelNames(5_000, KERNEL);
+  changing.given(DIRECTORY, "a", null);
   await changing.end(DIRECTORY);
-  for (const names of [disabled, changing, new KernelNames(100, async () => {})]) expect(listedBy(500, { names })).toEqual([]);
+  for (const names of [disabled, changing, new KernelNames(100, KERNEL)]) expect(listedBy(500, { names })).toEqual([]);
 });

@@ -73,10 +73,11 @@ export class Handable {
   }
 
   /**
-   * Pauses the session and waits until only suspended `waiters` are in flight. Returns false, with the session running again, if draining
-   * fails or is no longer wanted.
+   * Ends the kernel's dentries, pauses the session, and waits until only suspended `waiters` are in flight. Returns false, with the session
+   * running again, if draining fails or is no longer wanted.
    */
   async drain(isWanted: () => boolean, waiters: LockWaiters): Promise<boolean> {
+    await this.#session.context.names.suspend();
     for (let tries = 0; tries < DRAIN_TRIES && !this.#session.ended && isWanted(); tries++) {
       this.#session.setIntake("draining");
       waiters.suspend();
@@ -84,9 +85,10 @@ export class Handable {
       this.#session.setIntake("paused");
       if (this.#session.inFlight === waiters.waiterCount) return !this.#session.ended;
       waiters.resume();
-      this.resumeServing();
+      this.#session.setIntake("serving");
       await Bun.sleep(PAUSE_MS);
     }
+    this.resumeServing();
     return false;
   }
 
@@ -97,6 +99,7 @@ export class Handable {
 
   /** Resumes reading requests. */
   resumeServing(): void {
+    this.#session.context.names.resume();
     this.#session.setIntake("serving");
   }
 

@@ -2,6 +2,7 @@ import type { Attr, FillEntry, Name } from "#client/fs/posix/vfs.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { fuse_dirent, fuse_direntplus, fuse_entry_out } from "#ffi/libfuse3/kernel.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
+import { ANY_INO } from "../invalidate/last-entries.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import { storeU64 } from "../wire/attributes.ts";
 import { endTimeout, putEntry, type ReplySettings } from "../wire/replies.ts";
@@ -55,7 +56,7 @@ export class DirectoryBuffer {
       // A zero node id means "no attributes given" here; for "." and ".." the kernel must not be given any.
       if (attr === null || name === "." || name === ".." || this.#pages.mayBeStale(ino)) bytes.fill(0, start, start + fuse_entry_out.SIZE);
       else {
-        const isKept = isHeld && this.#names.given(this.#directory, name);
+        const isKept = isHeld && this.#names.given(this.#directory, name, ino);
         putEntry(words, start, attr, this.#settings, isKept);
       }
     }
@@ -71,9 +72,11 @@ export class DirectoryBuffer {
     return true;
   };
 
-  /** Call it just before the reply. Disables dentry caching if any dentries were expired while the buffer was filled. */
-  finish(): void {
-    if (!this.#plus || this.#endingCount === this.#names.endingCount) return;
+  /** Call it just before the reply to the thread `pid`. Disables dentry caching if any dentries were expired while the buffer was filled. */
+  finish(pid: number): void {
+    if (!this.#plus) return;
+    this.#names.lastEntries.note(pid, this.#directory, "", ANY_INO);
+    if (this.#endingCount === this.#names.endingCount) return;
     for (let at = 0; at < this.#used; ) {
       endTimeout(this.#words, at);
       const nameLength = this.#words[(at + fuse_direntplus.dirent + fuse_dirent.namelen) >>> 2] ?? 0;

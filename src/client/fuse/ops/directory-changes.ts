@@ -1,6 +1,7 @@
 /** Connects directory-changing calls, and replies that carry dentries, to dentry-tracker.ts. */
 import { FsError } from "#client/fs/posix/errno.ts";
 import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { OperationContext } from "./operation-context.ts";
 
@@ -11,10 +12,12 @@ export interface NamedAttr {
   readonly attr: Attr | null;
 }
 
-/** Whether the kernel may cache a dentry. Call it in the same tick as the reply. */
-export function mayKeepName({ vfs, names }: OperationContext, directory: number, name: Name, attr: Attr | null): boolean {
+/** Records an entry for the thread `pid`, and returns whether the kernel may cache its dentry. Call it in the same tick as the reply. */
+export function giveName({ vfs, names }: OperationContext, pid: number, { directory, name, attr }: NamedAttr): boolean {
+  if (attr === null) names.lastEntries.forget(pid);
+  else names.lastEntries.note(pid, directory, name, attr.ino, (attr.mode & FileType.MASK) === FileType.DIRECTORY ? "directory" : "other");
   const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino) ?? true;
-  return isHeld && names.given(directory, name, attr !== null);
+  return isHeld && names.given(directory, name, attr === null ? null : attr.ino);
 }
 
 /** Runs a call during which the kernel holds these directories' locks. `isRepeatable`: the kernel retries it after ESTALE. */
@@ -26,6 +29,7 @@ export function changing<T>(
 ): MaybePromise<T> {
   const { names } = context;
   const { pid } = context.request;
+  names.lastEntries.forget(pid);
   const entered = directories.map((directory) => names.enter(directory, isRepeatable, pid));
   const leave = (): void => {
     for (const one of entered) names.leave(one);

@@ -24,14 +24,17 @@ import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import { bytesOf } from "../wire/replies.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
+import { beforeEntering } from "./directory-bar.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
-import { changing, mayKeepName, type NamedAttr } from "./directory-changes.ts";
+import { changing, giveName, type NamedAttr } from "./directory-changes.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
+import { afterMove } from "./moved-directories.ts";
 import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
 import type { OperationContext } from "./operation-context.ts";
 import { read } from "./read.ts";
+import { type Placeholder, placeholderFor } from "./rename-race.ts";
 import { copyFileRange, fallocate, write } from "./write.ts";
 import {
   checkNameToRead,
@@ -45,11 +48,14 @@ import {
   type XattrReply,
 } from "./xattrs.ts";
 
+/** The request that is replied to, with its thread. */
+type Requester = RequestId & { readonly pid: number };
+
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
 export interface Operation {
   readonly name: OperationName;
   call(context: OperationContext): MaybePromise<unknown>;
-  reply(context: OperationContext, req: RequestId, result: never): number;
+  reply(context: OperationContext, req: Requester, result: never): number;
   /** Bytes of file content transferred. Absent: none. */
   moved?(result: never): number;
 }
@@ -57,7 +63,7 @@ export interface Operation {
 interface TypedOperation<T> {
   readonly name: Operation["name"];
   call(context: OperationContext): MaybePromise<T>;
-  reply(context: OperationContext, req: RequestId, result: T): number;
+  reply(context: OperationContext, req: Requester, result: T): number;
   moved?(result: T): number;
 }
 
@@ -69,8 +75,7 @@ type EmptyCall = (context: OperationContext) => MaybePromise<void>;
 type Reply<T> = TypedOperation<T>["reply"];
 
 const replyOk: Reply<void> = ({ replies }, req) => replies.ok(req);
-const replyEntry: Reply<NamedAttr> = (context, req, { directory, name, attr }) =>
-  context.replies.entry(req, attr, mayKeepName(context, directory, name, attr));
+const replyEntry: Reply<NamedAttr> = (context, req, named) => context.replies.entry(req, named.attr, giveName(context, req.pid, named));
 const replyAttr: Reply<Attr> = ({ replies }, req, attr) => replies.attr(req, attr);
 const replyXattr: Reply<XattrReply> = ({ replies }, req, response) =>
   typeof response === "number" ? replies.size(req, response) : replies.bytes(req, response);
@@ -140,13 +145,53 @@ function rename(context: OperationContext): MaybePromise<void> {
   const name = request.name(namesAt);
   const newName = request.lastName(request.endOfString(namesAt) + 1);
   const isHeld = (directory: number, of: Name): boolean => vfs.holdsName?.(directory, of, undefined) ?? true;
-  return changing(context, [parent, newParent], () =>
-    after(vfs.rename(caller(), parent, name, newParent, newName, flags), () => {
-      names.moved(parent, name, newParent, newName, isHeld(newParent, newName));
-      if ((flags & RenameFlag.EXCHANGE) !== 0) names.moved(newParent, newName, parent, name, isHeld(parent, name));
-    }),
-  );
+  const victim = (flags & RenameFlag.EXCHANGE) === 0 ? names.lookedUp(request.pid, newParent, newName) : undefined;
+  return changing(context, [parent, newParent], () => {
+    const movesTarget = (flags & RenameFlag.EXCHANGE) !== 0 && names.moves(newParent, newName, parent, name);
+    const movesSource = names.moves(parent, name, newParent, newName);
+    return after(vfs.rename(caller(), parent, name, newParent, newName, flags, victim), () => {
+      if (movesSource) names.moved(parent, newParent, isHeld(newParent, newName));
+      if (movesTarget) names.moved(newParent, parent, isHeld(parent, name));
+    });
+  });
 }
+
+function rmdir(context: OperationContext): MaybePromise<void> {
+  const { vfs, request, caller, names } = context;
+  const { ino: parent, pid } = request;
+  const name = request.lastName(BODY);
+  const victim = names.lookedUp(pid, parent, name) ?? names.cachedAs(parent, name);
+  // The kernel locks the victim too.
+  return changing(context, victim === undefined ? [parent] : [parent, victim], () => vfs.rmdir(caller(), parent, name, victim));
+}
+
+interface LookedUp extends NamedAttr {
+  readonly placeholder?: Placeholder;
+}
+
+function lookup(context: OperationContext): MaybePromise<LookedUp> {
+  const { vfs, request, pages, lookahead, sizes } = context;
+  const { ino: directory, pid } = request;
+  const name = request.lastName(BODY);
+  const show = (attr: Attr): MaybePromise<LookedUp> => {
+    const shown = pages.beforeSize(attr)?.then(() => sizes.lookupReply(attr)) ?? sizes.lookupReply(attr);
+    return after(shown, (seen) => ({ directory, name, attr: seen }));
+  };
+  return after(vfs.lookup(directory, name, pid), (attr) => {
+    if (attr === null) return { directory, name, attr };
+    lookahead?.found(directory);
+    const racing = placeholderFor(context, pid, directory, name, attr);
+    const deciding = racing?.then((found) => found ?? afterMove(context, pid, attr.movedFrom)) ?? afterMove(context, pid, attr.movedFrom);
+    return deciding?.then((placeholder) => (placeholder === null ? show(attr) : { directory, name, attr, placeholder })) ?? show(attr);
+  });
+}
+
+const replyLookup: Reply<LookedUp> = (context, req, found) => {
+  const { directory, name, attr, placeholder } = found;
+  if (placeholder === undefined || attr === null) return replyEntry(context, req, found);
+  context.names.lastEntries.note(req.pid, directory, name, attr.ino, "placeholder");
+  return context.replies.placeholder(req, attr, placeholder === "silent");
+};
 
 function readDirectory({ vfs, request, directories }: OperationContext, plus: boolean): MaybePromise<DirectoryBuffer> {
   const buffer = directories.take(request.ino, request.u32(BODY + k.fuse_read_in.size), plus);
@@ -169,7 +214,7 @@ function readDirectory({ vfs, request, directories }: OperationContext, plus: bo
 }
 
 const replyDirectory: Reply<DirectoryBuffer> = ({ replies, directories }, req, buffer) => {
-  buffer.finish();
+  buffer.finish(req.pid);
   const result = replies.bytes(req, buffer.memory.bytes.subarray(0, buffer.used));
   directories.giveBack(buffer);
   return result;
@@ -197,29 +242,17 @@ function removexattr(context: OperationContext): MaybePromise<void> {
 }
 
 export const OPERATIONS: readonly Operation[] = [
-  operation<NamedAttr>({
-    name: "lookup",
-    call: ({ vfs, request, names, pages, lookahead, sizes }) => {
-      const directory = request.ino;
-      const { pid } = request;
-      const name = request.lastName(BODY);
-      return after(vfs.lookup(directory, name, pid), (attr): MaybePromise<NamedAttr> => {
-        if (attr === null) return { directory, name, attr };
-        lookahead?.found(directory);
-        const ending = names.endingFor(pid, attr.ino) ?? pages.beforeSize(attr);
-        return after(ending?.then(() => sizes.lookupReply(attr)) ?? sizes.lookupReply(attr), (shown) => ({ directory, name, attr: shown }));
-      });
-    },
-    reply: replyEntry,
-  }),
+  operation<LookedUp>({ name: "lookup", call: lookup, reply: replyLookup }),
   operation<{ attr: Attr; isStatx: boolean }>({
     name: "getattr",
-    call: ({ vfs, request, pages, sizes, rollbacks }) => {
+    call: ({ vfs, request, names, pages, sizes, rollbacks }) => {
       const isStatx = request.opcode === FUSE_STATX;
       const isForIo = (request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH) !== 0;
       const { ino, pid } = request;
       rollbacks.noteRequestOf(pid);
-      const coherent = after(vfs.getattr(ino), (attr) => pages.beforeSize(attr)?.then(() => attr) ?? attr);
+      names.lastEntries.noteGetattr(pid);
+      const current = beforeEntering(names, ino, pid)?.then(() => vfs.getattr(ino)) ?? vfs.getattr(ino);
+      const coherent = after(current, (attr) => pages.beforeSize(attr)?.then(() => attr) ?? attr);
       return after(coherent, (seen) => after(sizes.getattrReply(pid, seen, isForIo), (attr) => ({ attr, isStatx })));
     },
     reply: ({ replies }, req, { attr, isStatx }) => (isStatx ? replies.statx(req, attr) : replies.attr(req, attr)),
@@ -256,16 +289,16 @@ export const OPERATIONS: readonly Operation[] = [
   empty("unlink", (context) =>
     changing(context, [context.request.ino], ({ vfs, request, caller }) => vfs.unlink(caller(), request.ino, request.lastName(BODY))),
   ),
-  empty("rmdir", (context) =>
-    changing(context, [context.request.ino], ({ vfs, request, caller }) => vfs.rmdir(caller(), request.ino, request.lastName(BODY))),
-  ),
+  empty("rmdir", rmdir),
   empty("rename", rename),
 
   operation<CreateReply>({
     name: "create",
     call: (context) => changing(context, [context.request.ino], createFile),
-    reply: (context, req, { directory, name, attr, opened, backingId }) =>
-      context.replies.created(req, context.sizes.entryReply(attr), opened, backingId, mayKeepName(context, directory, name, attr)),
+    reply: (context, req, created) => {
+      const { attr, opened, backingId } = created;
+      return context.replies.created(req, context.sizes.entryReply(attr), opened, backingId, giveName(context, req.pid, created));
+    },
   }),
   operation<OpenReply>({
     name: "open",

@@ -19,7 +19,7 @@ test("each move gives a new node id until the generations run out", () => {
     nodeIds.move(5);
     expect(nodeIds.generation(5)).toBe(++moves);
   }
-  expect(moves).toBe(2_047);
+  expect(moves).toBe(2_046);
   expect(() => nodeIds.move(5)).toThrow("generations");
   expect([nodeIds.generation(6), nodeIds.hasMoved(6), nodeIds.hasMoved(5)]).toEqual([0, false, true]);
 });

@@ -11,8 +11,9 @@
 const ROOT_NODE_ID = 1;
 const GENERATION_SHIFT = 21;
 const INO_HIGH_MASK = 2 ** GENERATION_SHIFT - 1;
-/** The largest 11-bit value. */
-const GENERATION_MAX = 2 ** (32 - GENERATION_SHIFT) - 1;
+/** The largest 11-bit value marks a placeholder (../ops/rename-race.ts). */
+export const PLACEHOLDER_GENERATION = 2 ** (32 - GENERATION_SHIFT) - 1;
+const GENERATION_MAX = PLACEHOLDER_GENERATION - 1;
 /** Limit on files with a new generation. Entries (about 50 bytes) are never deleted, as the kernel may still use the old id. */
 const MOVED_MAX = 65_536;
 

@@ -1,0 +1,24 @@
+import { expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { until } from "#test/support/deadline.ts";
+import { ANY_INO, LastEntries } from "./last-entries.ts";
+
+test("an invalidation waits once for a runnable thread that has its entry, and not for a sleeping one", async () => {
+  const [busy, asleep] = [Bun.spawn(["sh", "-c", "while :; do :; done"]), Bun.spawn(["sleep", "600"])];
+  try {
+    const isIn = (state, { pid }) => readFileSync(`/proc/${pid}/status`, "latin1").includes(`State:\t${state}`);
+    await until(() => isIn("R", busy) && isIn("S", asleep), "both processes have started");
+    const entries = new LastEntries(true);
+    entries.note(asleep.pid, 1, "a", 7);
+    expect([entries.cachingIn(1), entries.cachingOf(7)]).toEqual([null, null]);
+    entries.note(busy.pid, 2, "b", 8);
+    const caching = [entries.cachingIn(2), entries.cachingOf(8)];
+    expect([...caching, entries.cachingIn(1), entries.cachingOf(7)].map((wait) => wait !== null)).toEqual([true, true, false, false]);
+    await Promise.all(caching);
+    expect(entries.cachingOf(8)).toBeNull();
+    entries.note(busy.pid, 2, "", ANY_INO);
+    expect(entries.cachingOf(9)).not.toBeNull();
+  } finally {
+    for (const child of [busy, asleep]) child.kill();
+  }
+});

@@ -1,0 +1,86 @@
+/**
+ * The entry that each thread has received last. The kernel caches an entry only when its thread runs again (fuse_dentry_revalidate() and
+ * fuse_iget() in fs/fuse). An invalidation that comes before that has no effect, so it must wait for the thread.
+ */
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
+import { untilRun } from "#common/process/system/woken-thread.ts";
+
+/** A thread is assumed to get a CPU within this time after its reply. Linux sets no bound, so LIMITS.md names this one. */
+export const WAKE_UP_MS = 500;
+/** A thread's entry is kept at least this long, for ../ops/rename-race.ts. That is far more than lies between a call's two lookups. */
+const REMEMBERED_MS = 5_000;
+/** In place of an inode number: a listing, which has any number of entries. */
+export const ANY_INO = 0;
+
+export interface LastEntry {
+  readonly directory: number;
+  readonly name: Name;
+  readonly ino: number;
+  readonly atMs: number;
+  /** ../ops/rename-race.ts explains a placeholder. */
+  readonly kind: "directory" | "placeholder" | "other";
+  /** The thread has made another request since. */
+  hasGoneOn: boolean;
+  /** Resolves when the thread has run. It is null once that is known, and undefined until an invalidation asks. */
+  running: Promise<unknown> | null | undefined;
+}
+
+export class LastEntries {
+  readonly #byThread = new Map<number, LastEntry>();
+  readonly #isNeeded: boolean;
+  #sweptAtMs = 0;
+
+  /** `isNeeded`: the mount's entries can change. */
+  constructor(isNeeded: boolean) {
+    this.#isNeeded = isNeeded;
+  }
+
+  /** Records an entry that is about to be sent in a reply. */
+  note(pid: number, directory: number, name: Name, ino: number, kind: LastEntry["kind"] = "other"): void {
+    if (!this.#isNeeded) return;
+    const atMs = requestNowMs();
+    if (atMs - this.#sweptAtMs > REMEMBERED_MS) {
+      this.#sweptAtMs = atMs;
+      for (const [thread, entry] of this.#byThread) if (atMs - entry.atMs > REMEMBERED_MS) this.#byThread.delete(thread);
+    }
+    this.#byThread.set(pid, { directory, name, ino, atMs, kind, hasGoneOn: false, running: undefined });
+  }
+
+  of(pid: number): LastEntry | undefined {
+    return this.#byThread.get(pid);
+  }
+
+  /** Records that the thread asks for attributes, which it does before a new path walk, and before a removal. */
+  noteGetattr(pid: number): void {
+    const entry = this.#byThread.get(pid);
+    if (entry !== undefined) entry.hasGoneOn = true;
+  }
+
+  /** Drops the entry of a thread whose call is over. */
+  forget(pid: number): void {
+    this.#byThread.delete(pid);
+  }
+
+  /** Resolves when the kernel has cached the entries that it was sent for this directory. null: it has done so already. */
+  cachingIn(directory: number): Promise<unknown> | null {
+    return this.#caching((entry) => entry.directory === directory);
+  }
+
+  /** Resolves when the kernel has cached the entries that it was sent for this inode. null: it has done so already. */
+  cachingOf(ino: number): Promise<unknown> | null {
+    return this.#caching((entry) => entry.ino === ino || entry.ino === ANY_INO);
+  }
+
+  #caching(matches: (entry: LastEntry) => boolean): Promise<unknown> | null {
+    const nowMs = performance.now();
+    const waits: Promise<unknown>[] = [];
+    for (const [pid, entry] of this.#byThread) {
+      const leftMs = entry.atMs + WAKE_UP_MS - nowMs;
+      if (leftMs <= 0 || entry.hasGoneOn || entry.running === null || !matches(entry)) continue;
+      entry.running ??= untilRun(pid, leftMs)?.then(() => (entry.running = null)) ?? null;
+      if (entry.running !== null) waits.push(entry.running);
+    }
+    return waits.length === 0 ? null : Promise.all(waits);
+  }
+}

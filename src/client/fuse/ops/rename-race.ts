@@ -1,0 +1,63 @@
+/**
+ * rename(2) resolves its source and then its target, and returns 0 without a request if both are one inode (vfs_rename() in fs/namei.c).
+ * If another mount makes the same rename in between, both would succeed.
+ *
+ * So a lookup gets a placeholder if its thread may be holding the same inode under an outdated name. The placeholder has the inode's
+ * attributes and another node id. The kernel then sends the rename, and the node decides. The placeholder is never cached under a name. If the
+ * call was no rename after all, its next request fails with ESTALE, and the kernel looks the name up again.
+ */
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Attr, type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { pathCallOf } from "#common/process/system/current-syscall.ts";
+import type { LastEntry } from "../invalidate/last-entries.ts";
+import { PLACEHOLDER_GENERATION } from "../wire/node-ids.ts";
+import type { OperationContext } from "./operation-context.ts";
+
+/** "probing": the kernel must ask for the placeholder's attributes, so that no call makes it a working directory. */
+export type Placeholder = "silent" | "probing";
+
+/** Resolves to the placeholder that a lookup must get instead of `attr`, or to null. It returns null at once in the usual case. */
+export function placeholderFor(
+  context: OperationContext,
+  pid: number,
+  directory: number,
+  name: Name,
+  attr: Attr,
+): Promise<Placeholder | null> | null {
+  if (pid === UNSEEN_PID || name === "." || name === "..") return null;
+  const { lastEntries, expiries } = context.names;
+  // The source came from the thread's previous lookup, or from a cached dentry. That cannot expire while the rename has its directory.
+  const last = lastEntries.of(pid);
+  const previous = last?.ino === attr.ino && !last.hasGoneOn ? last : null;
+  const isSameName = previous?.directory === directory && previous.name === name;
+  // The kernel repeats a lookup whose result differs from its dentry. If the placeholder was the source's, the target must not get it too.
+  if (previous?.kind === "placeholder") return isSameName ? decide(context, pid, attr, true) : null;
+  if (expiries.hasOtherName(attr.ino, directory, name)) return decide(context, pid, attr, previous !== null && !isSameName);
+  return previous === null || isSameName ? null : unlessHardLink(context, pid, attr, previous);
+}
+
+async function unlessHardLink(context: OperationContext, pid: number, attr: Attr, other: LastEntry): Promise<Placeholder | null> {
+  // A recall that has arrived takes effect only then (fs/inodes/lease-recall.ts).
+  await new Promise((resolve) => setImmediate(resolve));
+  return context.vfs.holdsName?.(other.directory, other.name, attr.ino) === false ? await decide(context, pid, attr, true) : null;
+}
+
+/** `followsLookup`: the thread has just found the same inode, which happens in no other call's second attempt. */
+async function decide({ names }: OperationContext, pid: number, attr: Attr, followsLookup: boolean): Promise<Placeholder | null> {
+  const call = await pathCallOf(pid);
+  if (call !== "rename" && call !== "unknown") return null;
+  const isDirectory = (attr.mode & FileType.MASK) === FileType.DIRECTORY;
+  // Even a rename makes requests about the directories on its paths. A call may fail with ESTALE only once.
+  const mayBeUsed = isDirectory || call === "unknown";
+  if (mayBeUsed && !followsLookup && !names.isFirstAttempt(pid)) return null;
+  return isDirectory && call === "unknown" ? "probing" : "silent";
+}
+
+/** Fails a request about a placeholder. @throws FsError ESTALE */
+export function refusePlaceholder({ request, replies, names }: OperationContext): void {
+  // A process of an earlier release may have given this generation to a file.
+  if (request.generation !== PLACEHOLDER_GENERATION || replies.settings.nodeIds.generation(request.ino) === PLACEHOLDER_GENERATION) return;
+  names.lastEntries.forget(request.pid);
+  throw new FsError("ESTALE");
+}

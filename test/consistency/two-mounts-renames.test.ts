@@ -1,0 +1,107 @@
+/** Renames of a name that another mount has just renamed (src/client/fuse/ops/rename-race.ts and moved-directories.ts). */
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { cleanUp, TestMount } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
+import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
+
+const JOBS = IS_LONG ? 400 : 20;
+const lab = new PosixLab();
+afterAll(cleanUp);
+
+let count = 0;
+/** Runs a snippet that gets one empty directory through each mount, as TOPS. */
+function onAll(mounts: TestMount[], snippet: string): Promise<string[]> {
+  const top = `renames-${count++}`;
+  return lab.python("/", `TOPS = ${JSON.stringify(mounts.map(({ path }) => `${path}/${top}`))}; os.mkdir(TOPS[0])\n${snippet}`);
+}
+
+describe.each([
+  ["mounts of root", []],
+  ["mounts that may not trace their callers", ["setpriv", "--bounding-set=-sys_ptrace", "--"]],
+])("%s", (_kind, via) => {
+  const mounts: TestMount[] = [];
+  beforeAll(async () => {
+    for (let i = 0; i < 2; i++) mounts.push(await TestMount.mount(lab.node, { host: { via } }));
+  }, HOOK_TIMEOUT_MS);
+
+  test.each([
+    ["files that move to another directory", "put", "out/{i}", "False"],
+    ["files that were listed, and replace others", "put", "in/{i}.taken", "True"],
+    ["directories that get a suffix", "os.mkdir", "in/{i}.taken", "False"],
+  ])("[ATOMIC-9] one mount claims each job, and lookups see no error: %s", async (_jobs, create, target, hasTargets) => {
+    const lines = await onAll(
+      mounts,
+      py`
+        import multiprocessing
+        os.mkdir(f"{TOPS[0]}/in"); os.mkdir(f"{TOPS[0]}/out")
+        for i in range(${JOBS}):
+            ${create}(f"{TOPS[0]}/in/{i}")
+            if ${hasTargets}: put(f"{TOPS[0]}/${target}")
+        start = multiprocessing.Barrier(len(TOPS))
+        def work(top):
+            won = []
+            if ${hasTargets}: [entry.stat() for entry in os.scandir(f"{top}/in")]
+            for i in range(${JOBS}):
+                start.wait()
+                try: os.rename(f"{top}/in/{i}", f"{top}/${target}"); won.append(i)
+                except FileNotFoundError: pass
+                os.close(os.open(f"{top}/${target}", os.O_RDONLY)); os.stat(f"{top}/${target}")
+            return won
+        with multiprocessing.get_context("fork").Pool(len(TOPS)) as pool: claims = sum(pool.map(work, TOPS, 1), [])
+        show("claims", sorted(claims) == list(range(${JOBS})))
+      `,
+    );
+    expect(lines).toEqual(["claims: True"]);
+  });
+
+  test("[SHARE-17] a thread that has just seen a file's old name can use its new one, and real hard links", async () => {
+    const lines = await onAll(
+      mounts,
+      py`
+        A, B = TOPS
+        for i, call in enumerate([os.stat, get, os.mkdir, lambda path: os.chmod(path, 0o600), lambda path: os.rename(path, f"{B}/next")]):
+            put(f"{A}/old{i}"); os.stat(f"{B}/old{i}"); os.rename(f"{A}/old{i}", f"{A}/new{i}")
+            try: call(f"{B}/new{i}")
+            except OSError as error: show(i, name_of(error))
+        put(f"{A}/one"); os.link(f"{A}/one", f"{A}/two"); os.rename(f"{B}/one", f"{B}/two")
+        show("links", [os.stat(f"{top}/{name}").st_nlink for top in TOPS for name in ("one", "two")])
+      `,
+    );
+    expect(lines).toEqual(["2: EEXIST", "links: [2, 2, 2, 2]"]);
+  });
+
+  test("[SHARE-17, DIFF-13] a directory that is moved away during its removal stays usable", async () => {
+    const lines = await onAll(
+      mounts,
+      py`
+        import threading
+        A, B = TOPS; dead = 0
+        for i in range(${JOBS}):
+            os.mkdir(f"{A}/{i}"); os.mkdir(f"{A}/{i}.other"); put(f"{A}/{i}/file"); os.mkdir(f"{A}/{i}.source")
+            held = os.open(f"{B}/{i}", os.O_RDONLY)
+            swap = threading.Thread(target=renameat2, args=(f"{A}/{i}", f"{A}/{i}.other", 2)); swap.start()
+            while os.path.exists(f"{B}/{i}.source"):
+                try: os.rename(f"{B}/{i}.source", f"{B}/{i}") if i % 2 else (os.rmdir(f"{B}/{i}"), os.rmdir(f"{B}/{i}.source"))
+                except OSError as error: assert error.errno == errno.ENOTEMPTY, error
+            swap.join(); dead += os.listdir(held) != ["file"]; os.close(held)
+        show("dead", dead)
+      `,
+    );
+    expect(lines).toEqual(["dead: 0"]);
+  });
+
+  test("[SHARE-17, DIFF-12] a directory that another mount has moved can be renamed", async () => {
+    const lines = await onAll(
+      mounts,
+      py`
+        A, B = TOPS
+        for name in ("in/job", "out", "done"): os.makedirs(f"{A}/{name}")
+        put(f"{A}/in/job/file"); os.stat(f"{B}/in/job/file")
+        os.rename(f"{A}/in/job", f"{A}/out/job"); os.rename(f"{B}/out/job", f"{B}/done/job")
+        os.rename(f"{A}/done/job", f"{A}/in/job")
+        show("found", [os.listdir(f"{top}/in/job") for top in TOPS])
+      `,
+    );
+    expect(lines).toEqual(["found: [['file'], ['file']]"]);
+  });
+});
