@@ -1,7 +1,7 @@
 /** How long the randomized suites run, and how a failure is repeated. */
 
 /** An integer from the environment. @throws RangeError when it is set to something else. */
-function integer(name: string, otherwise: number): number {
+export function integer(name: string, otherwise: number): number {
   const text = process.env[name];
   if (text === undefined || text === "") return otherwise;
   const value = Number(text);

@@ -9,7 +9,7 @@ import { MOUNTS, PROFILES, type Profile, type Round } from "./profiles.ts";
 import { durationMs, findStall } from "./stalls.ts";
 
 /** The default of entry_timeout. */
-const ENTRY_TIMEOUT_MS = 5_000;
+export const ENTRY_TIMEOUT_MS = 5_000;
 const CALL_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
 /** Longer than the 10 s after which the node cuts off a client, so that a report tells a stall from a hang. */
 const HANG_MS = 15_000;

@@ -1,0 +1,31 @@
+/** The profiles of mounts.test.ts with the seed's choice of options and delays, and with faults. */
+import { afterEach, expect, test } from "bun:test";
+import { Chance, howToRepeat } from "../../random/settings.ts";
+import { cleanUp } from "../../support/harness.ts";
+import { FAULTS } from "../history/faults.ts";
+import { PROFILES, type Profile } from "./profiles.ts";
+import { chosen, SEEDS } from "./settings.ts";
+import { type Job, violationsOf } from "./site.ts";
+
+function jobsOf(seed: number): Job[] {
+  const chance = new Chance(seed);
+  const job = (profile: Profile) => ({ profile, seed, hasTrash: chance.below(2) === 0, hasGrant: chance.below(2) === 0 });
+  const profiles = Object.keys(PROFILES) as Profile[];
+  return [
+    ...profiles.map((profile) => ({
+      ...job(profile),
+      rounds: 40,
+      notificationDelayMs: chance.pick([1, 3, 10]),
+      roundTripMs: chance.pick([0, 4]),
+    })),
+    ...profiles.map((profile) => ({ ...job(profile), rounds: 3, notificationDelayMs: chance.pick([0, 3]), faults: FAULTS })),
+    ...(["uniform", "claims"] as const).map((profile) => ({ ...job(profile), rounds: 10, faults: ["failover"] as const })),
+  ];
+}
+
+afterEach(cleanUp);
+console.log(howToRepeat("--long names/mounts.long"));
+
+test.each(chosen(SEEDS.flatMap(jobsOf)))("[SHARE-2, ATOMIC-1, CRASH-1, UPGRADE-1] directory calls have one order: %j", async (job) => {
+  expect(await violationsOf(job)).toBe("");
+});

@@ -1,0 +1,27 @@
+/** Several processes on each of three mounts change the names of one small tree at once. mounts.long.test.ts adds delays and faults. */
+import { afterEach, expect, test } from "bun:test";
+import { howToRepeat } from "../../random/settings.ts";
+import { cleanUp } from "../../support/harness.ts";
+import { chosen, SEEDS } from "./settings.ts";
+import { type Job, violationsOf } from "./site.ts";
+
+const JOBS: Omit<Job, "seed">[] = [
+  { profile: "uniform", rounds: 8 },
+  { profile: "uniform", rounds: 8, hasTrash: true, hasGrant: true },
+  { profile: "mixed", rounds: 12 },
+  { profile: "removers", rounds: 10, notificationDelayMs: 3 },
+  { profile: "claims", rounds: 10, hasGrant: true },
+  { profile: "movers", rounds: 6 },
+  { profile: "touchers", rounds: 8 },
+  { profile: "deleters", rounds: 8, hasTrash: true },
+];
+
+afterEach(cleanUp);
+console.log(howToRepeat("names/mounts.test"));
+
+test.each(chosen(SEEDS.flatMap((seed) => JOBS.map((job) => ({ ...job, seed })))))(
+  "[SHARE-2, SHARE-17, DIFF-12, ATOMIC-1, ATOMIC-2, ATOMIC-3] directory calls have one order, and none stalls: %j",
+  async (job) => {
+    expect(await violationsOf(job)).toBe("");
+  },
+);
