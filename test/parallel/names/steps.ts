@@ -48,6 +48,7 @@ export class Steps {
   readonly #allNames: readonly string[];
   readonly #hasTrash: boolean;
   readonly #allowsOldPlaces: boolean;
+  readonly #hasOtherMounts: boolean;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -58,6 +59,7 @@ export class Steps {
     this.#allNames = allNames;
     this.#hasTrash = hasTrash;
     this.#allowsOldPlaces = allowsOldPlaces;
+    this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
     this.#beside = calls.filter((other) => other !== call && other.beginMs <= call.endMs && other.endMs >= call.beginMs);
   }
 
@@ -154,7 +156,9 @@ export class Steps {
       !seen.isDirectory &&
       seen.links === view.field(inode, "links") + 1 &&
       (view.isRemoved(inode) || (seen.links === 2 && this.#beside.some(({ kind }) => kind === "rename")));
-    const all = (["mode", "mtime", "links"] as const).map(
+    // SHARE-17: the node keeps nothing of a removed directory, so a mount shows the attributes that it saw last.
+    const isRemovedDirectory = this.#hasOtherMounts && seen.isDirectory && seen.links === 0;
+    const all = (isRemovedDirectory ? (["links"] as const) : (["mode", "mtime", "links"] as const)).map(
       (field): Fact =>
         (view) =>
           view.field(inode, field) === seen[field] || (field === "links" && isInTrash(view)),
