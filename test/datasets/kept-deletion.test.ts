@@ -103,7 +103,7 @@ async function overlap(binaries: readonly [string, string], between: () => Promi
   first.kill("SIGCONT");
   expect(await Promise.all([first.exited, second.exited])).toEqual([0, 0]);
   const pools = await keptIn(shared);
-  expect(pools).toHaveLength(1);
+  expect([pools.length, readdirSync(build)]).toEqual([1, []]);
   return { begun, kept: pools[0]?.pool ?? "" };
 }
 

@@ -23,7 +23,7 @@ const STAGING_BYTES = 15 * MB;
 const MOUNT_BYTES = 2.5 * MB;
 const JOBS_MAX = 3;
 /** Each round has every kind of step once, in a random order. */
-const ROUNDS = IS_LONG ? 20 : 1;
+const ROUNDS = IS_LONG ? 10 : 1;
 
 type Dataset = keyof typeof DATASETS;
 

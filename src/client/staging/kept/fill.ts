@@ -11,6 +11,7 @@ import { StagingError } from "#client/cache/disk/staging-error.ts";
 import { deleteAbandoned, evict, evictOnDiskOf } from "#client/cache/kept/kept-deletion.ts";
 import type { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { partsOf } from "#client/cache/kept/kept-health.ts";
+import { isPool } from "#client/cache/kept/kept-proof.ts";
 import { currentBoot, isFrom, KEPT_FORMAT, type Origin, RECORD_FILE } from "#client/cache/kept/kept-record.ts";
 import { createLocks, PoolHold } from "#client/cache/kept/kept-users.ts";
 import { LAYOUT_BYTES, Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
@@ -97,7 +98,7 @@ export class Fill {
     } catch (error) {
       await hold?.close();
       // A stager of 0.9.0 does not wait for this lock, and deletes the pool. Its own pool then serves this job too.
-      if (!existsSync(pool.path) && !signal.aborted) return null;
+      if (!isPool(pool.path) && !signal.aborted) return null;
       // Unlike a timeout or an outage, these would fail the next attempt too.
       isHopeless = error instanceof StagingError || error instanceof ManifestError || error instanceof SQLiteError;
       throw error;
