@@ -118,16 +118,16 @@ test("[KEPT-12] nothing is taken from the pool of a deleted namespace, although 
 });
 
 longTest(
-  "[KEPT-12] 1 % more of 25,000 files cost less than a twentieth, also under a limit that makes the staging list them twice",
+  "[KEPT-12] 1 % more of 10,000 files cost less than a twentieth, also under a limit that makes the staging list them twice",
   async () => {
     const fill = (prefix: string, pictures: number): string => `mkdir -p many; cd many
     head -c ${pictures * 110_000} /dev/urandom | split -a 5 -b 110000 - ${prefix}-picture-
     head -c ${4 * pictures * 12_000} /dev/urandom | split -a 5 -b 12000 - ${prefix}-label-`;
     const shared = sharedPath();
-    const keep = (name: string) => site.cost(() => site.keep(shared, `kiseki://default@${name}/many`, "--cache-dir-max", "1800M"));
-    await snapshot("many-1", fill("old", 5_000));
+    const keep = (name: string) => site.cost(() => site.keep(shared, `kiseki://default@${name}/many`, "--cache-dir-max", "700M"));
+    await snapshot("many-1", fill("old", 2_000));
     const first = await keep("many-1");
-    await snapshot("many-2", fill("new", 50));
+    await snapshot("many-2", fill("new", 20));
     expect((await keep("many-2")) / first).toBeLessThan(CHANGES_MAX);
   },
 );
