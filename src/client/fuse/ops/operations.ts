@@ -22,19 +22,17 @@ import { FLUSH_XATTR } from "#common/process/lifecycle/flush-request.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import { bytesOf } from "../wire/replies.ts";
-import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import { beforeEntering } from "./directory-bar.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
 import { changing, giveName, type NamedAttr } from "./directory-changes.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
-import { afterMove } from "./moved-directories.ts";
+import { type LookedUp, lookup, replyLookup } from "./lookup.ts";
 import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
-import type { OperationContext } from "./operation-context.ts";
+import type { OperationContext, Requester } from "./operation-context.ts";
 import { read } from "./read.ts";
-import { type Placeholder, placeholderFor } from "./rename-race.ts";
 import { copyFileRange, fallocate, write } from "./write.ts";
 import {
   checkNameToRead,
@@ -47,9 +45,6 @@ import {
   valueReply,
   type XattrReply,
 } from "./xattrs.ts";
-
-/** The request that is replied to, with its thread. */
-type Requester = RequestId & { readonly pid: number };
 
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
 export interface Operation {
@@ -164,34 +159,6 @@ function rmdir(context: OperationContext): MaybePromise<void> {
   // The kernel locks the victim too.
   return changing(context, victim === undefined ? [parent] : [parent, victim], () => vfs.rmdir(caller(), parent, name, victim));
 }
-
-interface LookedUp extends NamedAttr {
-  readonly placeholder?: Placeholder;
-}
-
-function lookup(context: OperationContext): MaybePromise<LookedUp> {
-  const { vfs, request, pages, lookahead, sizes } = context;
-  const { ino: directory, pid } = request;
-  const name = request.lastName(BODY);
-  const show = (attr: Attr): MaybePromise<LookedUp> => {
-    const shown = pages.beforeSize(attr)?.then(() => sizes.lookupReply(attr)) ?? sizes.lookupReply(attr);
-    return after(shown, (seen) => ({ directory, name, attr: seen }));
-  };
-  return after(vfs.lookup(directory, name, pid), (attr) => {
-    if (attr === null) return { directory, name, attr };
-    lookahead?.found(directory);
-    const racing = placeholderFor(context, pid, directory, name, attr);
-    const deciding = racing?.then((found) => found ?? afterMove(context, pid, attr.movedFrom)) ?? afterMove(context, pid, attr.movedFrom);
-    return deciding?.then((placeholder) => (placeholder === null ? show(attr) : { directory, name, attr, placeholder })) ?? show(attr);
-  });
-}
-
-const replyLookup: Reply<LookedUp> = (context, req, found) => {
-  const { directory, name, attr, placeholder } = found;
-  if (placeholder === undefined || attr === null) return replyEntry(context, req, found);
-  context.names.lastEntries.note(req.pid, directory, name, attr.ino, "placeholder");
-  return context.replies.placeholder(req, attr, placeholder === "silent");
-};
 
 function readDirectory({ vfs, request, directories }: OperationContext, plus: boolean): MaybePromise<DirectoryBuffer> {
   const buffer = directories.take(request.ino, request.u32(BODY + k.fuse_read_in.size), plus);
