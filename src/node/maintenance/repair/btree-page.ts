@@ -21,8 +21,6 @@ export interface BtreePage {
 /** The first page begins with the header of the file. */
 const FILE_HEADER_BYTES = 100;
 const PageType = { interiorIndex: 2, interiorTable: 5, leafIndex: 10, leafTable: 13 } as const;
-/** An interior page and a pointer map begin with a type up to this. An overflow page begins with the high byte of a page's number. */
-const SMALL_FIRST_BYTE_MAX = 5;
 const POINTER_BYTES = 4;
 const OVERFLOW_BYTES = PAGE_BYTES - POINTER_BYTES;
 /** The limits on the part of a payload that stays on its page. */
@@ -98,14 +96,6 @@ function decodeCell(file: PageFile, content: Buffer, at: number, hasRowid: boole
     next = overflow.readUInt32BE(0);
   }
   return { rowid, values: decodeRecord(payload) };
-}
-
-/** False for a page of zeros, and for one whose first byte fits no kind of page. It does not apply to the file's first page. */
-export function mayBeUsedPage(content: Buffer): boolean {
-  const first = content.readUInt8(0);
-  return (
-    (first <= SMALL_FIRST_BYTE_MAX || first === PageType.leafIndex || first === PageType.leafTable) && content.some((byte) => byte !== 0)
-  );
 }
 
 /** The first rowid and the number of rows on a leaf of a table, or null for any other page. @throws RangeError */

@@ -7,6 +7,7 @@
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import { type BtreePage, type Cell, readBtreePage, type Value } from "./btree-page.ts";
 import type { PageFile } from "./page-file.ts";
+import { hasPointerMap, isMapped } from "./pointer-map.ts";
 
 /** The look of a tree's rows. */
 export interface Shape {
@@ -25,11 +26,6 @@ export interface Row extends Cell {
 
 /** An offset in the file's header (sqlite.org/fileformat.html, 1.3). */
 const FREELIST_AT = 32;
-/** A pointer map has an entry for each of the pages that follow it (section 1.8). */
-const MAP_ENTRY_BYTES = 5;
-const MAP_SPAN_PAGES = Math.floor(PAGE_BYTES / MAP_ENTRY_BYTES) + 1;
-const MAP_ROOT = 1;
-const MAP_BTREE = 5;
 
 function letterOf(value: Value): string {
   if (typeof value === "number") return Number.isSafeInteger(value) ? "i" : "?";
@@ -106,20 +102,6 @@ function claimFreelist(file: PageFile, claimed: Uint8Array): boolean {
     trunk = content.readUInt32BE(0);
   }
   return true;
-}
-
-/** Whether the pointer map lists a page as part of a tree, or null if that map is bad. */
-function isMapped(file: PageFile, page: number): boolean | null {
-  const map = page - ((page - 2) % MAP_SPAN_PAGES);
-  if (map === page) return false;
-  if (file.bad.has(map)) return null;
-  const type = file.read(map).readUInt8((page - map - 1) * MAP_ENTRY_BYTES);
-  return type === 0 ? null : type === MAP_ROOT || type === MAP_BTREE;
-}
-
-/** Page 2 is the first pointer map, whose first entry is a root. In a database from before release 0.6.0 it is a root itself. */
-function hasPointerMap(file: PageFile): boolean {
-  return file.read(2).readUInt8(0) === MAP_ROOT;
 }
 
 /** Gives each page that is neither claimed nor free to the first tree that it fits. `seeking` are the trees that may lack pages. */

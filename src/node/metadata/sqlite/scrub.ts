@@ -60,21 +60,13 @@ export function scrubRows(db: Database, { table, after }: RowPosition): ScrubSte
   return { corrupt, bytes, next: table === "records" && hasHistoryTables(db) ? { table: "history", after: 0 } : null };
 }
 
-/**
- * Checks `count` rows from the rowid `first` on, in the records and in the history. The index of keys must find each of those records.
- * @throws SQLite errors
- */
+/** Checks `count` rows from the rowid `first` on, in the records and in the history. @throws SQLite errors */
 export function areRowsIntact(db: Database, first: number, count: number): boolean {
-  const areIntact = (table: RowPosition["table"], isIndexed: string): boolean =>
-    Iterator.from(
-      db
-        .query<ScrubbedRow & { isIndexed: number }, [number, number]>(
-          `SELECT key, version, link, crc, chunks, value, ${isIndexed} AS isIndexed FROM ${table} AS own WHERE rowid >= ? ORDER BY rowid LIMIT ?`,
-        )
-        .iterate(first, count),
-    ).every((row) => row.isIndexed === 1 && isIntact(row));
-  if (!areIntact("records", "own.rowid IS (SELECT rowid FROM records WHERE key = own.key)")) return false;
-  return !hasHistoryTables(db) || areIntact("history", "1");
+  const areIntact = (table: RowPosition["table"]): boolean => {
+    const sql = `SELECT key, version, link, crc, chunks, value FROM ${table} WHERE rowid >= ? ORDER BY rowid LIMIT ?`;
+    return Iterator.from(db.query<ScrubbedRow, [number, number]>(sql).iterate(first, count)).every(isIntact);
+  };
+  return areIntact("records") && (!hasHistoryTables(db) || areIntact("history"));
 }
 
 /** Scrubs a copy of a shard that nothing has open. @returns its first corrupt record, or the database's error; null if it is intact @throws NodeError */

@@ -3,18 +3,19 @@ import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { NodeError } from "#common/protocol/errors.ts";
-import { copySums } from "#common/sqlite/database-files.ts";
+import { addSums, copySums } from "#common/sqlite/database-files.ts";
 import { removeSums, sumsOf, sumsPath } from "#common/sqlite/page-sums.ts";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import { createHistoryTables } from "#node/metadata/history/tables.ts";
-import { openShardDatabase, recordCrc } from "#node/metadata/tables/database.ts";
+import * as scrub from "#node/metadata/sqlite/scrub.ts";
+import { emptyShardFile, openShardDatabase, recordCrc } from "#node/metadata/tables/database.ts";
 import { CopyChecks } from "./copy-checks.ts";
-import * as structure from "./structure-check.ts";
 
 const ROWS = 2_000;
 const SHARD = {};
 /** The first bytes of pages. */
 const [OVERFLOW, INDEX_LEAF, TABLE_LEAF] = [0, 10, 13];
+const CELL_COUNT_AT = 4;
 let directory: string;
 let live: string;
 let checks: CopyChecks;
@@ -74,13 +75,15 @@ function zeroLeaf(content: Buffer): void {
 beforeEach(async () => {
   directory = mkdtempSync(join(tmpdir(), "kiseki-copies-"));
   live = join(directory, "shard.db");
+  writeFileSync(live, emptyShardFile({}));
+  await addSums(live);
   {
-    using db = openShardDatabase(live, true);
+    using db = openShardDatabase(live);
     createHistoryTables(db);
   }
   put([...Array(ROWS).keys()], "old");
   checks = new CopyChecks();
-  fullChecks = spyOn(structure, "corruptionOfStructure");
+  fullChecks = spyOn(scrub, "corruptionOfCopy");
   expect(await check()).toBeNull();
   put([7, 300, ROWS + 1], "new");
   put([7], "kept", "history");
@@ -91,7 +94,7 @@ afterEach(() => {
   rmSync(directory, { recursive: true });
 });
 
-test("a later copy gets a full check only after a day, without its sums, or if the shard is suspect", async () => {
+test("all records of a later copy are read only without its sums, or if the shard is suspect", async () => {
   const counts: number[] = [];
   const count = async (isSuspect = false): Promise<void> => {
     expect(await check(isSuspect)).toBeNull();
@@ -99,12 +102,10 @@ test("a later copy gets a full check only after a day, without its sums, or if t
   };
   await count();
   await count(true);
-  spyOn(performance, "now").mockReturnValue(performance.now() + 25 * 3_600_000);
-  await count();
   await count();
   removeSums(live);
   await count();
-  expect(counts).toEqual([1, 2, 3, 3, 4]);
+  expect(counts).toEqual([1, 2, 2, 3]);
 });
 
 test.each([
@@ -115,6 +116,9 @@ test.each([
   ["the neighbour of a changed record in memory", flip("old 8;"), true],
   ["a snapshot's record in memory", flip("kept 7;"), true],
   ["a new record's index entry in memory", flip(`key ${ROWS + 1};`, INDEX_LEAF), true],
+  ["an old record's index entry in memory", flip("key 1501;", INDEX_LEAF), true],
+  ["the count of an index page's entries in memory", flip("key 1501;", INDEX_LEAF, (at) => pageStart(at) + CELL_COUNT_AT), true],
+  ["an old record's overflow page that is moved in memory", flip("old 1500;", OVERFLOW), true],
   ["a page's type in memory", flip("old 8;", TABLE_LEAF, pageStart), true],
   ["a whole page in memory", zeroLeaf, true],
 ])("[BACKUP-20] a later copy is corrupt after a fault in %s", async (_, change, hasSums) => {

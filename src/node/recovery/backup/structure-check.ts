@@ -1,9 +1,10 @@
 /** Checks the B-trees of a shard's copy, and that its indexes match their tables. That finds bad pages that have no sum. */
+import { constants, Database } from "bun:sqlite";
 import { statSync } from "node:fs";
+import { pathToFileURL } from "node:url";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { workerUrl } from "#common/worker-url.ts";
-import { connectImmutable } from "#node/metadata/tables/database.ts";
 import { isCorruption, toNodeError } from "#node/metadata/tables/errors.ts";
 
 /** Checking a file of this size blocks for a few milliseconds, which is less than a Worker needs to start. */
@@ -12,7 +13,8 @@ const BLOCKING_MAX_BYTES = 1 * MIB;
 /** Returns the first problem, or null. It blocks. @throws NodeError */
 export function structureProblem(path: string): string | null {
   try {
-    using db = connectImmutable(path);
+    // The caller has compared each page with its sum. Doing that again would add two thirds to the time.
+    using db = new Database(`${pathToFileURL(path).href}?immutable=1`, constants.SQLITE_OPEN_URI | constants.SQLITE_OPEN_READONLY);
     using check = db.prepare<{ integrity_check: string }, []>("PRAGMA integrity_check(1)");
     const found = check.get()?.integrity_check ?? "ok";
     return found === "ok" ? null : found.replaceAll("\n", " ");
