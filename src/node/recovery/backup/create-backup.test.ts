@@ -141,6 +141,17 @@ test("[BACKUP-17] after a restore, a tenant may be created again, but a flipped 
   expect(await backUp()).toMatchObject({ kept: 1, lines: [] });
 });
 
+test("[BACKUP-17] a cluster's backup accepts another first key, but keeps the last backup of the former one", async () => {
+  await restoreWithoutTenant();
+  const former = points().at(-1);
+  await store("late", 4);
+  node.node.storage.database.addKey("late", 1, newKey());
+  const source = { ...directorySource(data), isOfCluster: true };
+  expect((await backUp({ source })).lines).toEqual([expect.stringContaining(`points/${former}`)]);
+  const later = await backUp({ source });
+  expect([later.lines, points()]).toEqual([[], [former, later.name]]);
+});
+
 test("[BACKUP-17] after a restore, a tenant may lack its first key only while it has no records", async () => {
   await restoreWithoutTenant();
   await (await node.client("late")).close();

@@ -68,6 +68,8 @@ export interface KeyCheck {
   readonly isEmpty: (tenant: string) => Promise<boolean>;
   /** The data was restored, and no node has started in it since. */
   readonly isRestored: boolean;
+  /** Each backup of a cluster has a new instance, so that does not prove a restore. */
+  readonly isOfCluster: boolean;
   readonly warn: (line: string) => void;
 }
 
@@ -76,13 +78,16 @@ export interface KeyChange {
   /** The newest backup that has the former key. */
   readonly backup: string;
   readonly change: string;
+  /** Only a restore would explain the change, and it is unknown whether there was one. */
+  readonly isUnproven: boolean;
 }
 
 /**
  * Compares with the previous backup. If that one is unreadable, or of a release that did not compare, the one before it counts too.
  * @throws the store's errors
  */
-export async function findKeyChanges({ store, points, now, present, isEmpty, isRestored, warn }: KeyCheck): Promise<KeyChange[]> {
+export async function findKeyChanges(check: KeyCheck): Promise<KeyChange[]> {
+  const { store, points, now, present, isEmpty, isRestored, isOfCluster, warn } = check;
   const changes = new Map<string, KeyChange>();
   for (const [backup, point] of [...points].reverse()) {
     const before = await readKeysOfPoint(store, backup, point);
@@ -94,10 +99,12 @@ export async function findKeyChanges({ store, points, now, present, isEmpty, isR
     for (const [tenant, keys] of before.keys) {
       // The restored backup may be older than the tenant.
       if (now.shredded.has(tenant) || changes.has(tenant) || (mayHaveGoneBack && !present.has(tenant))) continue;
+      const own = now.keys.get(tenant) ?? [];
       // A tenant gets its first key from its first client.
-      if (mayHaveGoneBack && !now.keys.has(tenant) && (await isEmpty(tenant))) continue;
-      const change = changedKey(keys, now.keys.get(tenant) ?? [], mayHaveGoneBack);
-      if (change !== null) changes.set(tenant, { tenant, backup, change });
+      const isNew = mayHaveGoneBack && own.length === 0 && (await isEmpty(tenant));
+      const refused = isNew ? null : changedKey(keys, own, mayHaveGoneBack);
+      const change = refused ?? (isOfCluster ? changedKey(keys.slice(0, 1), own, false) : null);
+      if (change !== null) changes.set(tenant, { tenant, backup, change, isUnproven: refused === null });
     }
     if (point.formerKeys !== undefined) break;
   }
