@@ -152,6 +152,13 @@ test("[BACKUP-17] a cluster's backup accepts another first key, but keeps the la
   expect([later.lines, points()]).toEqual([[], [former, later.name]]);
 });
 
+test("[BACKUP-17] after a restore, a tenant that is created again needs no client before the next backup", async () => {
+  await restoreWithoutTenant();
+  await expect(backUp()).rejects.toThrow("tenant late is in backup");
+  await node.identity("late");
+  expect(await backUp()).toMatchObject({ kept: 1, lines: [] });
+});
+
 test("[BACKUP-17] after a restore, a tenant may lack its first key only while it has no records", async () => {
   await restoreWithoutTenant();
   await (await node.client("late")).close();

@@ -62,7 +62,7 @@ export interface KeyCheck {
   readonly store: BackupStore;
   readonly points: ReadonlyMap<string, Point>;
   readonly now: BackedUpKeys;
-  /** The tenants that have a namespace now. */
+  /** The tenants that have a namespace now, or were created again. */
   readonly present: ReadonlySet<string>;
   /** Whether none of the tenant's namespaces has a record. */
   readonly isEmpty: (tenant: string) => Promise<boolean>;
