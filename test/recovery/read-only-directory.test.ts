@@ -44,7 +44,17 @@ function commitWithoutSums(grants: string): void {
   db.run("UPDATE grants SET expiresMs = expiresMs + 1");
 }
 
+/** Leaves the files as a failure in the middle of a transaction does. The small cache makes SQLite write pages before the commit. */
+function interruptTransaction(grants: string): void {
+  using db = new Database(grants);
+  db.run("PRAGMA cache_size=1; BEGIN; DELETE FROM grants; INSERT INTO grants VALUES('', '', '', 0, zeroblob(1000000))");
+  const files = [grants, `${grants}-journal`].map((path) => [path, readFileSync(path)] as const);
+  db.run("ROLLBACK");
+  for (const [path, content] of files) writeFileSync(path, content);
+}
+
 test.each([
+  ["an unfinished transaction and its", interruptTransaction],
   ["current", () => undefined],
   ["outdated", commitWithoutSums],
   ["missing", (grants: string) => rmSync(`${grants}-sums`)],
