@@ -151,6 +151,7 @@ test("[COMPACT-10] kiseki compact puts scattered bytes in order, unless a copy s
   await limit(lab.node, "--namespace", "default", "--bytes", `${(await usedBytes()) + 6 * MIB}`);
   await using tight = await mountForUsers(lab.node, "allow_other");
   expect(await json("compact scattered", tight)).toMatchObject({ compacted: 0 });
+  expect(await sh("kiseki compact scattered 2>&1", tight)).toContain("scattered: 8.0 MiB were not put in order; try again");
   await tight.unmount();
   await limit(lab.node, "--namespace", "default", "--bytes", "2G");
   await until(async () => (await json("compact scattered")).copiedBytes === 8 * MIB, "the copy's references to end");

@@ -61,6 +61,10 @@ async function compactFile(place: Place, file: TreeEntry, report: Report, onCopi
     reportEntry(file.path, result.code, REASONS[result.code]);
     return;
   }
+  if (result.scatteredBytes !== undefined) {
+    const left = `${printablePath(file.path)}: ${humanBytes(result.scatteredBytes)} were not put in order`;
+    process.stderr.write(`kiseki: warning: ${left}; try again when four times as much is free, and no application needs that space\n`);
+  }
   if (result.copiedBytes > 0) report.compacted++;
   report.copiedBytes += result.copiedBytes;
   report.freedBytes += result.freedBytes;

@@ -73,7 +73,9 @@ const failure = z.object({ code: z.string() });
 export const physicalSizeSchema = z.object({ physicalBytes: z.number(), isSparse: z.boolean() }).or(failure);
 export type PhysicalSize = z.infer<typeof physicalSizeSchema>;
 
-export const compactedSchema = z.object({ copiedBytes: z.number(), freedBytes: z.number(), sharedBytes: z.number() }).or(failure);
+export const compactedSchema = z
+  .object({ copiedBytes: z.number(), freedBytes: z.number(), sharedBytes: z.number(), scatteredBytes: z.number().optional() })
+  .or(failure);
 export type Compacted = z.infer<typeof compactedSchema>;
 
 export const trashListSchema = z.array(

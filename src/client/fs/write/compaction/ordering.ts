@@ -41,6 +41,8 @@ export class Ordering {
   /** SpareLoans.recalls at the start. */
   readonly #recalls: number;
   #committedBytes = 0;
+  /** The scattered bytes that run() has left for lack of spare space. */
+  leftBytes = 0;
   /** Resolves to true when the command has taken the last report of progress. */
   #reported = Promise.resolve(true);
 
@@ -60,7 +62,11 @@ export class Ordering {
     if (scatteredBytes === 0) return 0;
     // The copies lower the counts of references, which would hide another file's from a later check.
     await this.#dropShared(chunks.values());
-    for (const regions of batchesOf(scatteredRegions, REGIONS_AT_ONCE)) if (!(await this.#orderIfSpare(regions))) break;
+    for (const regions of batchesOf(scatteredRegions, REGIONS_AT_ONCE)) {
+      if (await this.#orderIfSpare(regions)) continue;
+      this.leftBytes = scatteredBytes - this.#committedBytes;
+      break;
+    }
     return this.#committedBytes;
   }
 
