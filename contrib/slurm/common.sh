@@ -76,6 +76,7 @@ stop_renewal() {
 # drop_pins: deletes the job's pins, and waits for the end of the process that has protected its snapshot. That process locks their directory.
 drop_pins() {
   [ -d "$JOB_PINS" ] || return 0
+  # shellcheck disable=SC2094 # the descriptor outlasts the directory on purpose
   { rm -rf "$JOB_PINS" && flock --wait "$GUARD_EXIT_SECONDS" 7; } 7<"$JOB_PINS"
   return 0
 }
