@@ -38,7 +38,10 @@ const link = (text: string, heading: string): string => `[${text}](#${heading.to
 
 /** Marks command lines, flags, variables, keys, paths and URLs in a help text as code. */
 function prose(text: string): string {
-  return withRootDefaults(text).replace(/(?<=^|[ (])(?:(?:kiseki \w+ )?--\w|-o \w|[\w.~]*(?:_\w|\/[\w/.]|:\/\/))[^\s;)]*(?<![.,:])/g, code);
+  return withRootDefaults(text).replace(
+    /(?<=^|[\s(])(?:(?:kiseki \w+ )?--\w|-o \w|[\w.~]*(?:_\w|\/[\w/.]|:\/\/))[^\s;)]*(?<![.,:])/g,
+    code,
+  );
 }
 
 function table(header: Row, rows: readonly Row[]): string[] {

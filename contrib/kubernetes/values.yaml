@@ -23,6 +23,13 @@ storageClasses:
     isDefault: false
     reclaimPolicy: Delete
     mountOptions: []
+    # inodes: the limit on the inodes of each volume, such as 5M.
+    # owner, mode: of each volume's root, such as "1000:1000" and "2770".
+    # fsGroup: when the volume's root gets the pod's fsGroup: always, never, or unowned (only while its group is 0).
+    #   Default: always, unless owner is set.
+    # stage: the paths to stage, for snapshots without a copy. A claim's annotation kiseki.csi/stage overrides it.
+    # datasets: the kiseki namespaces whose snapshots a claim may name.
+    # datasetReaders: the Kubernetes namespaces whose claims may do so, or "*".
     parameters: {}
 
 # The node plugin runs the mounts of a machine.
@@ -130,7 +137,11 @@ storage:
   tolerations: []
   podLabels: {}
   podAnnotations: {}
-  # Such as an object store's private CA, which NODE_EXTRA_CA_CERTS in `env` then names.
+  # For example, for an object store with a private CA:
+  #   extraArgs: [--chunks=s3://BUCKET/PREFIX]
+  #   env: [{ name: NODE_EXTRA_CA_CERTS, value: /etc/store/ca.crt }]  # and the store's endpoint and keys
+  #   extraVolumes: [{ name: store-ca, configMap: { name: store-ca } }]
+  #   extraVolumeMounts: [{ name: store-ca, mountPath: /etc/store }]
   extraVolumes: []
   extraVolumeMounts: []
 

@@ -2,6 +2,12 @@
 import type { Command } from "commander";
 import type { CacheStatsOptions, CacheWipeOptions } from "./options.ts";
 
+const ROWS_HELP = `
+The row memory counts the blocks of 64 KiB that reads found in memory. The rows
+disk and node count the blocks fetched from there, including read-ahead. Blocks
+are dropped if the disk cannot write them as fast as they arrive; staging drops
+none.`;
+
 export function registerCache(program: Command): void {
   const cache = program.command("cache").description("Show or wipe the caches of running mounts.");
   cache
@@ -10,6 +16,7 @@ export function registerCache(program: Command): void {
     .argument("[mountpoint]")
     .option("--json", "print one JSON object per mount")
     .option("--watch [seconds]", "refresh at this interval until Ctrl-C (default: 2)")
+    .addHelpText("after", ROWS_HELP)
     .action(async (mountpoint: string | undefined, options: CacheStatsOptions) => {
       const { cacheStats } = await import("./run.ts");
       await cacheStats(mountpoint, options);

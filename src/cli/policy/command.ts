@@ -16,18 +16,18 @@ function withDirectory(command: Command): Command {
 
 const KEYS_HELP = `
 Keys:
-  cache_enabled           true or false: allow caching in memory and on disk
-  allowed_modes           allowed values of cache_mode, from pinned,organic,bypass
-  mode                    default cache_mode
-  max_cache_bytes         size limit of one mount's disk cache, such as 10G
-  max_node_cache_bytes    size limit of all disk caches in one cache_dir
-  metadata_ttl_ms         maximum age of cached names and attributes: milliseconds, or a time such as 5s
-  max_disconnect_seconds  how long a mount waits for a node before it wipes its caches: seconds, or a time such as 5m
-  key_health_interval_ms  interval between key checks: milliseconds, or a time such as 30s
-  staging_enabled         true or false: allow kiseki stage
-  trash_days              default number of days that deleted files stay in .kiseki/trash; 0 disables the trash
-  encryption_required     true or false: encrypt disk caches despite cache_encryption=off
-  wipe_required           true or false: keep no dataset after its mount, despite cache_shared`;
+  cache_enabled           true or false: allow caching in memory and on disk (default: true)
+  allowed_modes           allowed values of cache_mode, from pinned,organic,bypass (default: all)
+  mode                    default cache_mode (default: organic)
+  max_cache_bytes         default and limit of cache_l2_max, such as 10G (unset: 50G, and no limit)
+  max_node_cache_bytes    size limit of all disk caches in one cache_dir (default: 80 % of the filesystem)
+  metadata_ttl_ms         maximum age of cached names and attributes: milliseconds, or a time (default: 5s). A longer one saves requests, but a disconnected mount shows older metadata
+  max_disconnect_seconds  how long a mount waits for a node before it wipes its caches: seconds, or a time (default: 5m)
+  key_health_interval_ms  interval between key checks: milliseconds, or a time (default: 30s)
+  staging_enabled         true or false: allow kiseki stage (default: true)
+  trash_days              default number of days that deleted files stay in .kiseki/trash; 0 disables the trash (default: 0). The most specific level wins, even with a larger value
+  encryption_required     true or false: encrypt disk caches despite cache_encryption=off (default: false)
+  wipe_required           true or false: keep no dataset after its mount, despite cache_shared (default: false)`;
 
 const JSON_OPTION = ["--json", "print JSON"] as const;
 

@@ -10,7 +10,7 @@ export function registerScrub(program: Command): void {
     )
     .option(
       "--cache-dir <dir>",
-      "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also those of every user)",
+      "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also those of every user, but a ~ only for accounts in /etc/passwd)",
     )
     .option(
       "--cache-shared <dir>",

@@ -22,6 +22,21 @@ function argumentsOf(command: Command): string[] {
   return command.processedArgs.filter((argument) => argument !== undefined);
 }
 
+const DIFF_HELP = `
+Paths are relative to the given directory. A change names its fields: content,
+mode, owner, mtime, xattrs and flags. A directory's mtime does not count. Equal
+content in other chunks, as after tenant rotate --rewrite, counts as changed. A
+live tree that changes meanwhile is not seen at one instant.
+
+Each JSON object has change, path, type, fields and, for a rename, from.`;
+
+const RESTORE_HELP = `
+The path need not exist any more. If it is a symbolic link, LINK/ names its
+target. The restore keeps the same attributes as kiseki sync, and checks no file
+permissions, but refuses a read-only mount. It fails on an immutable file, and
+restores no chattr flags and no hard link to a file outside the path. The given
+mount stages its affected datasets again, if you may control it.`;
+
 export function registerSnapshot(program: Command): void {
   const snapshot = program.command("snapshot").description("Create, compare, restore and delete snapshots.");
 
@@ -52,6 +67,7 @@ export function registerSnapshot(program: Command): void {
     .argument("[name]", "the snapshot to start from (required)")
     .argument("[other]", "the snapshot to compare it with; default: the live tree")
     .option("--json", "print one JSON object per change")
+    .addHelpText("after", DIFF_HELP)
     .action(async () => (await import("./diff.ts")).diffCommand(argumentsOf(diff), diff.opts()));
 
   const restore = subcommand(snapshot, "restore", ONE_TREE, ["/mnt/data/train v1", `kiseki://datasets/train v1 ${NODE}`]);
@@ -61,6 +77,7 @@ export function registerSnapshot(program: Command): void {
     )
     .argument("[name]", "the snapshot (required)")
     .option("--no-undo", "do not create that snapshot first")
+    .addHelpText("after", RESTORE_HELP)
     .option("--json", "print JSON")
     .action(async () => (await import("./restore.ts")).restoreCommand(argumentsOf(restore), restore.opts()));
 

@@ -28,6 +28,14 @@ const OPTIONS: readonly MountOptionName[] = [
   "log_file",
 ];
 
+const RULES_HELP = `
+Several datasets are staged in order, and --timeout covers all of them. The
+first failure ends the command, and complete datasets stay staged. A list of
+--from-file may have comments that start with #, and NUL between its paths.
+
+With a path in a mount, --daemon uses that mount's address, tenant, namespace
+and credentials by default.`;
+
 const OTHER_ACTIONS = ["status", "release", "releaseAll", "deleteKept"];
 
 interface StageOptions extends LongOptions {
@@ -87,7 +95,8 @@ export function registerStage(program: Command): void {
     .option("--release-all", "release all datasets; a staging daemon then deletes its pool and exits")
     .addOption(new Option("--delete-kept <id>", "delete a kept pool that is not in use; repeatable").argParser(collect))
     .option("--pool <id>", "pool to use (default: the tenant's only active pool)")
-    .option("--json", "with --status: print one JSON object per pool");
+    .option("--json", "with --status: print one JSON object per pool")
+    .addHelpText("after", RULES_HELP);
   for (const option of MOUNT_OPTIONS) if (OPTIONS.includes(option.name)) command.addOption(toLongOption(option));
   command.action(async (paths: string[], options: StageOptions) => {
     const { runStage } = await import("./run.ts");

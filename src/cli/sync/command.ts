@@ -4,6 +4,35 @@ import { collect } from "../shared/options/long-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { GivenRule, SyncCommandOptions } from "./options.ts";
 
+const RULES_HELP = `
+A source that is a single file, or a link to one, goes into the destination
+directory. Links in a location are followed, unless they are absolute or leave
+the namespace. Neither side may contain the other, which the command cannot
+check through a re-export such as NFS. A destination that ignores case fails for
+the second of two such names.
+
+Patterns are those of rsync, with the prefixes "+ " and "- ". As in rclone,
+{a,b} lists alternatives, and --include without any --exclude copies only its
+matches. Lists may have CRLF, UTF-16, and comments that start with # or ;.
+
+With --files-from, DIR is only the directory, and DIR/ adds its entries. A
+missing path fails, and one below an excluded directory is skipped. --delete
+acts only in directories whose entries are selected, and -x applies to each
+listed path. An existing destination keeps its owner and mode, unless the list
+has the entry ".".
+
+Replacing a directory that is not empty needs --delete. A source counts as empty
+if it has only empty directories, excluded files and entries such as lost+found.
+--max-delete also counts the files that a directory replaces or that
+--delete-before deletes. At a full quota, the command may wait a minute for
+garbage collection.
+
+With --shard, each task lists every directory and counts its own deletions. A
+file is never split, and hard links make each task stat the whole tree.
+
+The action of a JSON object is copy, link, update, delete, fail or summary. The
+settings transport, transfer_workers and cache_l1_max apply as for a mount.`;
+
 const EXAMPLES = `
 Examples:
   kiseki sync /lustre/imagenet kiseki://datasets/imagenet
@@ -62,6 +91,7 @@ export function registerSync(program: Command): void {
     .option("-v, --verbose", "list each change")
     .option("--json", "print one JSON object per change and per failure, and a summary");
   withNodeOptions(command, { optional: true })
+    .addHelpText("after", RULES_HELP)
     .addHelpText("after", EXAMPLES)
     .action(async (source: string, destination: string, options: Omit<SyncCommandOptions, "rules">) => {
       const { syncCommand } = await import("./run.ts");
