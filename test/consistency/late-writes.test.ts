@@ -1,4 +1,4 @@
-/** Which changes of a file's shape make a paused mount's buffered write conflict (docs/use/CONFLICTS.md). */
+/** Which changes of a file's shape make a paused mount's buffered write conflict (docs/internals/SPECIFICATION.md#outcomes-of-conflicts). */
 import { expect, test } from "bun:test";
 import { declareFault, TestMount } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";

@@ -35,7 +35,6 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     commands: {
       "stage /mnt/data/train": hasLabels("/mnt/data/train"),
       "pool_id=$pool": hasLabels("/mnt/data/train"),
-      "--watch": { until: "grep -q memory /run/screen" },
     },
   },
   "docs/use/CONFLICTS.md": {
@@ -47,7 +46,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     instructions: {
       "a dataset in `/mnt/lustre/imagenet`": "create_dataset /mnt/lustre/imagenet",
       "a remote from `rclone config` that has the dataset": "start_s3 && rclone copy /mnt/lustre/imagenet s3:BUCKET/imagenet",
-      "rclone 1.65 or later": 'PATH=$(dirname "$RCLONE"):$PATH',
+      "rclone 1.72 or later": 'PATH=$(dirname "$RCLONE"):$PATH',
     },
     commands: {
       " /nvme/imagenet": { check: "diff -r /mnt/lustre/imagenet /nvme/imagenet" },

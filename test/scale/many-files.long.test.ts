@@ -8,7 +8,7 @@ import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 const TIMEOUT_MS = 900_000;
 /** cache_l1_max and the 150 MiB of docs/use/MOUNT.md. */
 const MEMORY_MIB = 256 + 150;
-/** For each open file: docs/use/MOUNT.md. */
+/** For each open file: docs/internals/COSTS.md. */
 const FILE_MIB = 8 / 1_024;
 
 let node: TestNode;

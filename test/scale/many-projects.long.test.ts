@@ -8,7 +8,7 @@ import { createProjects, fill, jobRequests, leaseCount, prepareJob, walk } from 
 const TIMEOUT_MS = 1_800_000;
 /** cache_l1_max and the 150 MiB of docs/use/MOUNT.md. */
 const MEMORY_MIB = 256 + 150;
-/** MOUNT.md allows this much more if L1 and the inode cache are both full. */
+/** COSTS.md allows this much more if L1 and the inode cache are both full. */
 const ATTRIBUTES_MIB = 130;
 /** The inodes that a mount caches, and those that it is about to evict. */
 const LEASES_MAX = 70_000;

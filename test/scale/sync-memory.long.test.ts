@@ -1,4 +1,4 @@
-/** The peak memory of kiseki sync with 100,000 and a million files: the figures of docs/use/DATASETS.md. */
+/** The peak memory of kiseki sync with 100,000 and a million files: the figures of docs/internals/COSTS.md. */
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";

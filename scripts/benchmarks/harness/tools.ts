@@ -6,7 +6,7 @@ import { cachedDirectory } from "../../debian/cache.ts";
 const INSTALL_TIMEOUT_MS = 900_000;
 const PYTHON_PACKAGES = ["python=3.14", "numpy=2.5.5", "pyarrow=24.0.0", "safetensors=0.7.0"];
 /** Debian's has no parallel reads of one file. */
-const RCLONE = "rclone>=1.68";
+const RCLONE = "rclone>=1.72";
 
 /** The path of `program` in an environment that has `packages` from conda-forge. */
 async function fromCondaForge(program: string, packages: readonly string[]): Promise<string> {

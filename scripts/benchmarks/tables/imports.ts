@@ -1,4 +1,4 @@
-/** Imports a local tree with kiseki sync, and with cp -a through a mount: the figures of docs/use/DATASETS.md. */
+/** Imports a local tree with kiseki sync, and with cp -a through a mount: the figures of docs/internals/COSTS.md. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { tempDirectory } from "#test/support/harness.ts";
