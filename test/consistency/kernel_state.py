@@ -191,7 +191,7 @@ def may_open() -> bool:
 
 
 def changed_access(writer: str) -> None:
-    """A writer on the same mount can make the kernel refuse an allowed open (LIMITS.md)."""
+    """A writer on the same mount can make the kernel refuse an allowed open (KERNEL-RACES.md)."""
     THERE.write_bytes(b"x")
     os.setgroups([])
     append = partial(os.write, os.open(HERE if writer == "here" else THERE, APPEND), b"x" * 100)

@@ -20,11 +20,11 @@ const ON_DEMAND = { runBy: "test/vm/hosts.long.test.ts" };
 
 export const GUIDES: Readonly<Record<string, Guide>> = {
   "README.md": {
-    instructions: { "Import a dataset": "create_dataset /nvme/imagenet" },
+    instructions: { "Import a dataset": "create_dataset /nvme/images" },
     commands: {
       "scripts/": { runBy: "test/docs/examples.test.ts" },
       "kiseki sync": {
-        check: "kiseki cat kiseki://default/imagenet/labels.csv --data-addr node1:9100 --credentials acme.json | diff <(seq 1000) -",
+        check: "kiseki cat kiseki://default/images/labels.csv --data-addr node1:9100 --credentials acme.json | diff <(seq 1000) -",
       },
     },
   },
@@ -247,6 +247,8 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Then, in the checkout": 'cd "$REPO" && PATH=$PATH:$REPO/node_modules/.bin',
     },
   },
-  "docs/reference/COMPATIBILITY.md": { instructions: { "stop the node, and start it once": "stop_node" } },
+  "docs/reference/COMPATIBILITY.md": {
+    instructions: { "stop the node, and start it once": "stop_node", "stop the old node": "stop_node" },
+  },
   "docs/reference/OLD-RELEASES.md": { instructions: { "stop the old node": "stop_node" } },
 };

@@ -1,7 +1,7 @@
 /**
  * The format of a data directory, kept as the user_version of node.db:
  *
- *     1 (no user_version)   records and chunks without file ids; docs/reference/OLD-RELEASES.md
+ *     1 (no user_version)   records and chunks without file ids; docs/reference/COMPATIBILITY.md
  *     2                     no appends to records; becomes 3 as it is
  *     3                     the format of a new directory
  *     4                     shards may have snapshots; raised by the first one

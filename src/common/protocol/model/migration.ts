@@ -1,4 +1,4 @@
-/** Definitions that node and client share during a migration from data format 1: docs/reference/OLD-RELEASES.md. */
+/** Definitions that node and client share during a migration from data format 1: docs/reference/COMPATIBILITY.md. */
 import { createHash } from "node:crypto";
 import { NodeError } from "../errors.ts";
 
