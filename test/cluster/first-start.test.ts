@@ -3,6 +3,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueNode, makeCa } from "#common/pki/certificates.ts";
+import { oldEtcdNotice } from "#node/cluster/status/etcd-setup.ts";
+import { Machine } from "../docs/machine.ts";
 import { newDirectory, refused, serveOnce } from "../recovery/site.ts";
 import { kiseki } from "../support/cli.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
@@ -120,4 +122,32 @@ test("[CLUSTER-22] a data directory keeps its CA once it has joined, or has issu
   await joined.stop();
   for (const dataDir of [joined.dataDir, issuing])
     expect(await serveOnce(dataDir, as(second, "a"))).toMatchObject(refused("has the keys of another cluster"));
+});
+
+test("[CLUSTER-21] init, status and a new node refuse separate etcds, even with equal ids; one member under two names is accepted", async () => {
+  const machine = await Machine.start();
+  const [one, two] = ["http://n1:2379", "http://n2:2379"];
+  // Both advertise etcd's default peer URL, from which it derives its ids.
+  const start = (n: number) => `etcd --data-dir /srv/etcd${n} --unsafe-no-fsync --listen-peer-urls http://127.0.0.1${n}:2380 \
+    --{listen,advertise}-client-urls=http://127.0.0.1${n}:2379 2> /dev/null &
+    repeat etcdctl --endpoints n${n}:2379 endpoint health`;
+  const initWith = (endpoints: string, file: string) =>
+    `kiseki cluster init --etcd ${endpoints} --insecure-etcd --chunks /srv --out ${file}`;
+  await machine.run(`ln -s ${KISEKI} /usr/local/bin/kiseki; ${start(1)}`);
+  expect(await machine.run(initWith(`${one},http://e1:2379`, "alias.json"))).not.toContain("warning");
+  await machine.run("kiseki cluster status --cluster alias.json");
+  expect(await machine.run(initWith(`${one},${two}`, "early.json"))).toContain(`etcd does not respond at ${two}`);
+
+  await machine.run(start(2));
+  const serve = "kiseki serve --cluster early.json --data-dir /srv/a --listen n1:9100";
+  for (const command of [initWith(`${one},${two}`, "late.json"), "kiseki cluster status --cluster early.json", serve])
+    expect(await machine.run(command, 1)).toContain(`kiseki: ${one}, ${two} belong to separate etcds`);
+  await machine.run("test ! -e late.json -a ! -e /srv/a/pki");
+});
+
+test("[CLUSTER-21] init and status mention an old etcd, and succeed", async () => {
+  const notice = oldEtcdNotice([/Version: (\S+)/.exec(await runOk("etcd", ["--version"]))?.[1] ?? null]);
+  const { file, stderr } = await init();
+  expect(/(?<=^kiseki: note: ).*/m.exec(stderr)?.[0] ?? null).toBe(notice);
+  expect(/^etcd .*/m.exec(await runOk(KISEKI, ["cluster", "status", "--cluster", file]))?.[0] ?? null).toBe(notice);
 });

@@ -4,6 +4,7 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
 import { isAccessDenied } from "#node/cluster/etcd/grpc.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
+import { oldEtcdNotice, separateEtcdsProblem } from "#node/cluster/status/etcd-setup.ts";
 
 /** Translates the message of the resolver, the socket or the TLS library into a cause and its remedy. */
 function explain(message: string, endpoint: string, { ca, cert, key }: ClusterFile["etcd"]): string {
@@ -33,8 +34,17 @@ function explain(message: string, endpoint: string, { ca, cert, key }: ClusterFi
   return `${reported}; check that this is etcd's client port, and that the certificates match`;
 }
 
-/** Returns warnings about an etcd that works in part. @throws CommandError when no member responds, or etcd denies access to the cluster's keys */
-export async function checkEtcd(file: ClusterFile): Promise<string[]> {
+/** @throws CommandError if the endpoints belong to separate etcds, on which the nodes would not see each other's changes */
+export async function requireOneEtcd(file: ClusterFile): Promise<void> {
+  const problem = await separateEtcdsProblem(file);
+  if (problem !== null) throw new CommandError(ExitStatus.failure, problem);
+}
+
+/**
+ * Returns warnings about an etcd that works in part, and a notice if its version is old.
+ * @throws CommandError when no member responds, the members are not of one etcd, or etcd denies access to the cluster's keys
+ */
+export async function checkEtcd(file: ClusterFile): Promise<{ warnings: string[]; notice: string | null }> {
   const { endpoints } = file.etcd;
   const client = etcdOf(file);
   try {
@@ -53,7 +63,8 @@ export async function checkEtcd(file: ClusterFile): Promise<string[]> {
       // Other failures, such as an election, may pass before a node starts.
       problems.push(`etcd serves no reads (${messageOf(error)}); nodes wait until its members have a quorum`);
     });
-    return problems;
+    const [statuses] = await Promise.all([client.statuses(), requireOneEtcd(file)]);
+    return { warnings: problems, notice: oldEtcdNotice(statuses.map(({ status }) => status?.version ?? null)) };
   } finally {
     client.close();
   }

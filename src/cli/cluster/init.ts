@@ -85,7 +85,8 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   if (options.insecureEtcd !== true && etcd.endpoints.some(isRemoteHttp))
     throw new CommandError(ExitStatus.usage, "--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
   const file = { ...parsed.data, access };
-  const warnings = [...(await checkEtcd(file)), ...(await checkStore(file))];
+  const { warnings: ofEtcd, notice } = await checkEtcd(file);
+  const warnings = [...ofEtcd, ...(await checkStore(file))];
   try {
     await writeOut(options.out, `${JSON.stringify(file, null, 2)}\n`);
   } catch (error) {
@@ -95,6 +96,7 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
       : error;
   }
   for (const warning of warnings) process.stderr.write(`kiseki: warning: ${warning}\n`);
+  if (notice !== null) process.stderr.write(`kiseki: note: ${notice}\n`);
   reportOut(
     options.out,
     `kiseki: ${nameOfOut(options.out, "cluster file")} created; copy it to each node and run there: kiseki serve --cluster ${nameOfOut(options.out, "FILE")} --node-id NAME ...\n`,

@@ -9,6 +9,7 @@ import { below, Key } from "#node/cluster/layout/key-layout.ts";
 import { tenantsDependingOn } from "#node/cluster/state/holdings.ts";
 import { moveOf, unreachedNodes } from "#node/cluster/state/homes.ts";
 import { type KnownKeys, readKeys } from "#node/cluster/state/read-keys.ts";
+import { oldEtcdNotice, separateEtcdsProblem } from "#node/cluster/status/etcd-setup.ts";
 import { etcdState, nodeState, reportCluster, serversState, storeState } from "#node/cluster/status/report.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { columns } from "../shared/output/columns.ts";
@@ -23,7 +24,8 @@ const NAMED_MAX = 5;
 
 export async function clusterStatus(options: ClusterStatusOptions): Promise<void> {
   const file = fileOf(options);
-  const report = await withEtcdErrors(file, () => reportCluster(file));
+  const [report, separate] = await withEtcdErrors(file, () => Promise.all([reportCluster(file), separateEtcdsProblem(file)]));
+  if (separate !== null) report.problems.unshift(separate);
   if (options.json === true) process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
   else {
     const say = (rows: string[][]): void => void process.stdout.write(`${columns(rows, () => true).join("\n")}\n`);
@@ -46,6 +48,8 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
       ["ETCD", "STATE", "BYTES", "QUOTA"],
       ...report.etcd.map((member) => [member.endpoint, etcdState(member), String(member.bytes ?? ""), String(member.quotaBytes ?? "")]),
     ]);
+    const notice = oldEtcdNotice(report.etcd.map(({ version }) => version));
+    if (notice !== null) process.stdout.write(`${notice}\n`);
     if (report.format !== null) {
       const { current, available } = report.format;
       const next = available > current ? `; all nodes support ${available}: run kiseki cluster upgrade` : "";

@@ -27,6 +27,7 @@ import { type VerifyReport, verifyDataDirectory } from "#node/maintenance/verify
 import type { StorageNodeOptions } from "#node/node-storage.ts";
 import { spawnServer } from "#node/serving/child-servers/child-process.ts";
 import { StorageNode } from "#node/storage-node.ts";
+import { requireOneEtcd } from "../cluster/check-etcd.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { counted } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -195,6 +196,11 @@ export async function serve(options: ServeOptions): Promise<void> {
   const directory = new DataDirectory(dataDir);
   const { database, pki } = directory;
   if (page !== null && !existsSync(database)) checkPage(page);
+  // A member that was down during kiseki cluster init has not been checked yet.
+  if (cluster !== undefined && !existsSync(database))
+    await requireOneEtcd(cluster.file).catch((error: unknown) => {
+      throw startFailure(error, options);
+    });
   const createsCa = cluster === undefined && !existsSync(pki);
   // SQLite creates its files with mode 0644, and other users must not read them.
   process.umask(0o077);

@@ -48,6 +48,8 @@ export function readClusterFile(path: string): ClusterFile {
     if (!isPrivateFile(path, statSync(path).mode))
       throw new Error(`${path}: group or others can read this file, which holds keys; run: chmod 600 ${path}`);
   } catch (error) {
+    if (codeOf(error) === "EACCES")
+      throw new Error(`${path}: permission denied; give the file to the user that runs the node, for example: chown kiseki ${path}`);
     const isMissing = codeOf(error) === "ENOENT";
     throw isMissing ? new Error(`${path}: no such file; create it with: kiseki cluster init`) : error;
   }
