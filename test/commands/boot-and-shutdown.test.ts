@@ -29,6 +29,20 @@ test("doctor reports a missing helper of umount(8)", async () => {
   expect(without).toMatch(/^umount\(8\) +could be better: .*\n +-> ln -s \S+ \/sbin\/umount.fuse.kiseki/m);
 });
 
+test.each([
+  ["belongs to a user", "chown nobody '/srv/my bin/kiseki'"],
+  ["is in a user's directory", "chown nobody '/srv/my bin'"],
+  ["is in a directory that a group can write", "chmod g+w '/srv/my bin'"],
+])("doctor advises no link to a binary that %s, and reports such a link", async (_, expose) => {
+  const report = await sh(`(mkdir '/srv/my bin' && cp /usr/local/bin/kiseki '/srv/my bin' && ${expose} &&
+    unshare -m sh -c "mount -t tmpfs -o mode=755 none /usr/sbin && ln -s '/srv/my bin/kiseki' /sbin/mount.kiseki && '/srv/my bin/kiseki' doctor"
+    rm -r '/srv/my bin')`);
+  const copy = "install -m 755 '/srv/my bin/kiseki' /usr/local/bin/kiseki";
+  expect(report).toContain("/sbin/mount.kiseki leads to /srv/my bin/kiseki, which a user other than root can replace");
+  expect(report).toContain(`-> ${copy} && ln -sf /usr/local/bin/kiseki /sbin/mount.kiseki, as root`);
+  expect(report).toContain(`-> ${copy} && ln -s /usr/local/bin/kiseki /sbin/umount.fuse.kiseki, as root`);
+});
+
 test("[BOOT-1] umount waits for the flush and for the process, also without fstab and with another subtype", async () => {
   await sh(`kiseki mount /mnt/data -o 'subtype=site,fsname=my data' && ${writeUnflushed("plain")}`);
   await sh(`umount /mnt/data 2> /run/notice & repeat grep -q flushing /run/notice && ${IS_MOUNTED}`);

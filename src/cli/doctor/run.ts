@@ -18,12 +18,12 @@ import {
   deadMounts,
   fuseDevice,
   fusermount,
-  helpers,
   kernel,
   lockedMemory,
   openFiles,
   requestTimeout,
 } from "./checks.ts";
+import { helpers } from "./helpers.ts";
 import { addressSpace, memory, threads } from "./job-limits.ts";
 import type { DoctorOptions } from "./options.ts";
 import { updatedb } from "./updatedb.ts";

@@ -16,7 +16,7 @@ export interface Connection {
   readonly passphrase: PassphraseSource | null;
 }
 
-function shellWord(text: string): string {
+export function shellWord(text: string): string {
   return /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
