@@ -9,9 +9,9 @@ say() { printf 'kiseki: %s\n' "$*" >&2; }
 
 KISEKI=kiseki
 KISEKI_SLURM_ROOT=/var/cache/kiseki
-# A failing Prolog or Epilog drains the node, so a bad settings file is only reported. A byte order mark and CRLF are ignored.
+# A failing Prolog or Epilog drains the node, so a bad settings file is only reported. A byte order mark is ignored, and CRLF or CR ends a line.
 CONF=${KISEKI_SLURM_CONF:-/etc/kiseki/slurm.conf}
-if ! { settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") && bash -n <<<"$settings"; }; then
+if ! { settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") && settings=${settings//$'\r'/$'\n'} && bash -n <<<"$settings"; }; then
   say "$CONF: missing, unreadable or not valid bash; using the defaults"
 else
   # Slurm's scripts run with few variables; one that is missing must not end them.
@@ -19,6 +19,22 @@ else
   eval "$settings"
   set -u
 fi
+
+# choose SETTING OFF ON DEFAULT EXPECTED: reduces a setting to OFF, ON or DEFAULT. As in kiseki's own variables, case is ignored, and there are
+# several words for yes and no.
+choose() {
+  local value=${!1:-$4}
+  case ${value,,} in
+    "$2" | no | false | off | 0) value=$2 ;;
+    "$3" | yes | true | on | 1) value=$3 ;;
+    "$4") value=$4 ;;
+    *) say "$CONF: $1=$value: expected $5; using $4" && value=$4 ;;
+  esac
+  printf -v "$1" %s "$value"
+}
+choose KISEKI_STAGE_REQUIRED no yes no 'yes or no'
+choose KISEKI_STAGE_SHARED no yes no 'yes or no'
+choose KISEKI_SLURM_MOUNT never always request 'request, always or never'
 
 # canonical PATH: resolves the symbolic links of a path that need not exist. BusyBox has no readlink -m.
 canonical() { readlink -f "$1" || printf '%s/%s\n' "$(canonical "$(dirname "$1")")" "$(basename "$1")"; }

@@ -27,10 +27,10 @@ GRANT_MARGIN=3600
 GRANT_LIFETIME_MAX=2592000
 GRANT_STATE=/var/lib/kiseki-grants
 CONF=${KISEKI_GRANTS_CONF:-/etc/kiseki/grants.conf}
-# A byte order mark and CRLF are ignored.
+# A byte order mark is ignored, and CRLF or CR ends a line.
 settings=$(sed -e $'1s/^\xef\xbb\xbf//' -e 's/\r$//' "$CONF") || fail "$CONF: missing or unreadable; start from grants.conf"
 set -a
-eval "$settings"
+eval "${settings//$'\r'/$'\n'}"
 set +a
 [ -n "${KISEKI_TENANT:=}$GRANT_ACCOUNTS" ] || fail "$CONF: KISEKI_TENANT is not set"
 [[ $GRANT_MARGIN =~ ^[0-9]+$ && $GRANT_LIFETIME_MAX =~ ^[0-9]+$ ]] || fail "$CONF: GRANT_MARGIN and GRANT_LIFETIME_MAX must be numbers of seconds"
@@ -73,7 +73,7 @@ use_tenant() {
 
 # By default, Slurm accepts any account from any user, who could then choose any tenant.
 require_checked_accounts() {
-  [ "$GRANT_ACCOUNTS_CHECKED" = yes ] || grep -qi '^AccountingStorageEnforce *=.*associations' < <(scontrol show config) ||
+  [[ ${GRANT_ACCOUNTS_CHECKED,,} =~ ^(yes|true|on|1)$ ]] || grep -qi '^AccountingStorageEnforce *=.*associations' < <(scontrol show config) ||
     fail "Slurm lets users name any account; set AccountingStorageEnforce=associations, or see GRANT_ACCOUNTS_CHECKED in docs/use/SLURM.md"
 }
 

@@ -51,17 +51,28 @@ tenant=
 [ "${KISEKI_SLURM_MOUNT:-request}" != always ] || mounts=yes
 # The user writes the comment: it is split into words, and nothing in it is expanded.
 IFS=$' \t\r\n' read -r -d '' -a words < <(printf '%s\0' "${SLURM_JOB_COMMENT:-}")
+# A mistyped snapshot or namespace would give the job other data, so it fails the job. Any other unknown word may be the user's own note.
+mistyped=
+unknown=
 for word in "${words[@]}"; do
   case $word in
+    kiseki*[,\;]kiseki-*[:=]*) mistyped=$word ;;
     kiseki:*) datasets=${word#kiseki:} ;;
-    kiseki-snapshot:*) KISEKI_SNAPSHOT=${word#kiseki-snapshot:} ;;
-    kiseki-namespace:*) namespace=${word#kiseki-namespace:} && export KISEKI_NAMESPACE=$namespace ;;
+    kiseki-snapshot:?*) KISEKI_SNAPSHOT=${word#kiseki-snapshot:} ;;
+    kiseki-namespace:?*) namespace=${word#kiseki-namespace:} && export KISEKI_NAMESPACE=$namespace ;;
     kiseki-mount) mounts=yes ;;
     kiseki-results) mounts=yes results=yes ;;
     kiseki-results:*) mounts=yes results=yes results_namespace=${word#kiseki-results:} ;;
+    *)
+      if [[ ${word,,} =~ (^|[^/[:alnum:]])kis[a-z]*[-_.:]*(sn[a-z]*|names[a-z]*)($|[:=]) ]]; then
+        mistyped=$word
+      elif [[ ${word,,} =~ ^[^/[:alnum:]]*kiseki[-_:=/] ]]; then
+        unknown=$word
+      fi
+      ;;
   esac
 done
-[ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}${KISEKI_SLURM_ACCOUNTS:-}" ] || exit 0
+[ -n "$datasets${KISEKI_SNAPSHOT:-}$namespace$mistyped$unknown" ] || [ $mounts = yes ] || [ -n "${KISEKI_SLURM_GRANT_COMMAND:-}${KISEKI_SLURM_ACCOUNTS:-}" ] || exit 0
 
 mkdir -p "$STATE" "$KISEKI_SLURM_ROOT" && chmod 755 "$STATE" "$KISEKI_SLURM_ROOT" || exit 1
 write_file "$EUID" 600 "$JOB_STATE.lock" </dev/null && exec 9<"$JOB_STATE.lock" && flock 9 || exit 1
@@ -88,10 +99,17 @@ export_to_job() {
     ${tenant:+"KISEKI_TENANT=$tenant" "KISEKI_SLURM_TENANT=$tenant"} | tell_job env
 }
 
-# report SUFFIX MESSAGE: the last error and MESSAGE, for slurmd's log and for the job's output.
+# explain_word WORD: prints what a comment can have instead of this word.
+explain_word() {
+  local word=${1:0:200}
+  printf "kiseki: %s in the job's comment: expected kiseki:PATH, kiseki-snapshot:NAME, kiseki-namespace:NAME, kiseki-mount or kiseki-results[:NAME], separated by spaces\n" \
+    "${word//[^[:graph:]]/?}"
+}
+
+# report SUFFIX MESSAGE: any unknown word, the last error and MESSAGE, for slurmd's log and for the job's output.
 report() {
   local text
-  text=$(tail -n 1 "$ERRORS" | cut -b 1-1000 && printf 'kiseki: %s\n' "$2")
+  text=$([ -z "$unknown" ] || explain_word "$unknown"; tail -n 1 "$ERRORS" | cut -b 1-1000 && printf 'kiseki: %s\n' "$2")
   printf '%s\n' "$text" >&2
   printf '%s\n' "$text" | tell_job "$1"
 }
@@ -291,6 +309,11 @@ mount_results() {
     ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
 }
 
+if [ -n "$mistyped" ]; then
+  explain_word "$mistyped" >>"$ERRORS"
+  refuse 1 "job $SLURM_JOB_ID cannot start with that comment"
+fi
+[ -z "$unknown" ] || report warning "job $SLURM_JOB_ID ignores that word"
 is_outside_job=yes
 leave_job_cgroups || is_outside_job=no
 [ -z "${KISEKI_SNAPSHOT:-}$namespace" ] || export_to_job

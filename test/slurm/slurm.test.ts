@@ -250,6 +250,44 @@ test("a missing or invalid settings file fails no job that asks for nothing; a B
   expect(await slurm.result(await slurm.submit("sbatch mounted.sh"))).toMatchObject({ state: "COMPLETED", output: READ });
 });
 
+test("a mistyped snapshot or namespace fails the job, another unknown word warns it, and other notes are ignored", async () => {
+  const taskAfter = async (comment: string) => {
+    expect((await byHand("prolog.sh", 9020, comment)).status).toBe(0);
+    const { status, stdout } = await byHand("task-prolog.sh", 9020);
+    await byHand("epilog.sh", 9020);
+    return [status, /(?<=^print kiseki: )\S+(?= in the job's comment)/m.exec(stdout)?.[0]];
+  };
+  const snapshots = [
+    "kiseki-snapshot=v1",
+    "kiseki-snapshot:",
+    "kiseki-snapshot",
+    "Kiseki_Snapshot:v1",
+    "--kiseki-snap=v1",
+    "kisek-snapshot:v1",
+  ];
+  for (const word of [...snapshots, "kiseki-namespace=x", "kiseki:/train,kiseki-snapshot:v1"])
+    expect(await taskAfter(`kiseki:/train ${word} v1`)).toEqual([1, word]);
+  for (const word of ["kiseki=/train", "kiseki-mnt", "kiseki-sanpshot:v1"]) expect(await taskAfter(word)).toEqual([0, word]);
+  expect(await taskAfter("kiseki:/missing kiseki-mnt")).toEqual([0, "kiseki-mnt"]);
+  expect(await taskAfter("kiseki test of /data/kiseki-snapshots")).toEqual([0, undefined]);
+});
+
+test("settings take kiseki's words for yes and no in any case, also between bare CRs; another value is reported", async () => {
+  const read = async (settings: string) => {
+    await slurm.ok(`cat > ${CONF}`, settings);
+    return await slurm.root(`SLURM_JOB_ID=1; . ${SCRIPTS}/common.sh; echo $KISEKI_STAGE_REQUIRED $KISEKI_STAGE_SHARED $KISEKI_SLURM_MOUNT`);
+  };
+  const all = (required: string, shared: string, mount: string): string =>
+    `# A comment\rKISEKI_STAGE_REQUIRED=${required}\rKISEKI_STAGE_SHARED=${shared}\rKISEKI_SLURM_MOUNT=${mount}\r`;
+  expect(await read(all("true", "ON", "Never"))).toMatchObject({ stdout: "yes yes never\n", stderr: "" });
+  expect(await read(all("1", "False", "off"))).toMatchObject({ stdout: "yes no never\n", stderr: "" });
+  expect(await read(all("Yes", "", "ALWAYS"))).toMatchObject({ stdout: "yes no always\n", stderr: "" });
+  expect(await read(all("ye", "no", "Request"))).toMatchObject({
+    stdout: "no no request\n",
+    stderr: `kiseki: ${CONF}: KISEKI_STAGE_REQUIRED=ye: expected yes or no; using no\n`,
+  });
+});
+
 test("in an outage the Epilog fails and keeps unflushed data for its next run; a Prolog that requires staging fails", async () => {
   await configure("KISEKI_STAGE_REQUIRED=yes", "KISEKI_SLURM_EPILOG_TIMEOUT=1");
   expect((await byHand("prolog.sh", 9001, "kiseki-mount")).status).toBe(0);
