@@ -189,7 +189,7 @@ test("[HOST-4] a cache_dir is refused inside a kiseki mount, and under a directo
     [join(mount.path, "cache"), `is inside the kiseki mount ${mount.path}; use a directory on a local disk`],
     [
       join(parent, "cache"),
-      `others can replace it: ${parent} is writable for others and not sticky; use a directory of your own with mode 0700 (-o cache_dir=DIR)`,
+      `others can replace it: ${parent} is writable for others and not sticky; use a directory of your own with mode 0700 (-o cache_dir=DIR), or run: chmod go-w ${parent}`,
     ],
   ];
   for (const [cacheDir, reason] of refusals) {

@@ -12,11 +12,13 @@ const TIMEOUT_MS = 120_000;
 const SEPARATOR = "@@ next command\n";
 
 test(
-  "each command of the tutorial prints what the page shows",
+  "each command of the tutorial prints what the page shows, also with umask 002 and with port 9100 taken",
   async () => {
     const steps = stepsOf(readFileSync(join(import.meta.dir, "../../docs/start/TUTORIAL.md"), "utf8"));
     expect(steps.length).toBeGreaterThan(10);
-    const script = [FORGET_MOUNTS, "ip link set lo up", "mount -t tmpfs tmpfs /run", "exec 2>&1"];
+    const script = [FORGET_MOUNTS, "ip link set lo up", "mount -t tmpfs tmpfs /run", "exec 2>&1", "umask 002", "chmod g+w ."];
+    script.push("(python3 -m http.server 9100 --bind 127.0.0.1 &> /dev/null &)");
+    script.push("until (: < /dev/tcp/127.0.0.1/9100) 2> /dev/null; do sleep 0.1; done");
     script.push(...steps.map(({ command }) => `${command}\nprintf '${SEPARATOR}'`));
     const namespaces = ["--net", "--pid", "--kill-child", "--mount-proc"];
     const { status, stdout } = await run("unshare", [...namespaces, "bash", "-c", script.join("\n")], {
