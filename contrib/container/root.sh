@@ -31,7 +31,7 @@ libraries() {
     (cd "$system" && printf '/%s\n' lib/ld-linux* lib/*/lib{c,dl,m,pthread}.so.*)
   else
     ldd "$root"/usr/bin/* | grep -o '/[^ ]*\.so[^ ]*'
-    ldconfig -p | grep -oE '/[^ ]*/libnss_(dns|files)\.so\.2' || true
+    PATH=$PATH:/usr/sbin:/sbin ldconfig -p | grep -oE '/[^ ]*/libnss_(dns|files)\.so\.2' || true
   fi
 }
 libraries | sort -u | while IFS= read -r library; do install -Dm 755 "$system$library" "$root$library"; done

@@ -235,6 +235,13 @@ test("a tenant of another cluster is refused: exit status 4", async () => {
   expect(result).toMatchObject({ status: 4, err: expect.stringContaining("do the credentials belong to this cluster") });
 });
 
+test("a plain HTTP service on the node's port is named as the cause", async () => {
+  const respond = (socket: Bun.Socket) => void socket.write("HTTP/1.1 400 Bad Request\r\n\r\n");
+  using other = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data: respond } });
+  const list = ["namespace", "list", "--data-addr", `127.0.0.1:${other.port}`, "--credentials", path("foreign.json")];
+  expect(await Bun.spawn([KISEKI, ...list], { stderr: "pipe" }).stderr.text()).toMatch(/does not speak TLS; .* has that port\n$/);
+});
+
 test("credentials are created with mode 0600, and the node never sees the key that encrypts the data", () => {
   expect(statSync(path("acme.json")).mode & 0o777).toBe(0o600);
   const { kek } = JSON.parse(readFileSync(path("acme.json"), "utf8"));

@@ -120,6 +120,7 @@ test("[USER-1] quota, info, du and warmup work for a user, on the files that the
   );
   expect(JSON.parse(await as(CAROL, "kiseki quota . --json"))).toMatchObject({ tenant: "t", inodes: { used: expect.any(Number) } });
   const denied = (...names: string[]): string[] => names.map((name) => `kiseki: ${mount.path}/alice/data/${name}: permission denied`);
+  expect((await tried(CAROL, "kiseki stage alice/data")).stderr).toContain("on another user's mount, use kiseki warmup");
   const warmed = await tried(CAROL, "kiseki warmup alice/data --json");
   expect(JSON.parse(warmed.stdout)).toEqual({ mountpoint: mount.path, path: "/alice/data", files: 1, bytes });
   expect([warmed.status, warmed.stderr.trim().split("\n").sort()]).toEqual([1, denied("closed", "secret")]);

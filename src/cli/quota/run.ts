@@ -47,6 +47,8 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
   ];
   const partRows = (where: string, kept: Quota["snapshots"]): Row[] =>
     kept === undefined ? [] : [[`  ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
+  // A tenant can have a namespace for each user, so their rows of 0 B are omitted.
+  const usedPartRows: typeof partRows = (where, kept) => (kept?.bytes === 0 ? [] : partRows(where, kept));
   const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
@@ -60,8 +62,8 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
         ? []
         : [
             row(`${of.namespace}: bytes`, of.bytes, humanBytes),
-            ...partRows(of.excludesSnapshots === true ? "plus snapshots" : "in snapshots", of.snapshots),
-            ...partRows("in the trash", trashOf(of.namespace)),
+            ...usedPartRows(of.excludesSnapshots === true ? "plus snapshots" : "in snapshots", of.snapshots),
+            ...usedPartRows("in the trash", trashOf(of.namespace)),
           ]),
       row(`${of.namespace}: files and directories`, of.inodes, humanCount),
     ]),

@@ -42,7 +42,7 @@ function transportFailure(error: TransportError): Failure {
       return {
         exitStatus: ExitStatus.notAuthorized,
         // After a semicolon, the text names its remedy itself.
-        message: text.includes("; run ") ? text : `${text}; do the credentials belong to this cluster, and are they still valid?`,
+        message: /; (run|check) /.test(text) ? text : `${text}; do the credentials belong to this cluster, and are they still valid?`,
       };
     case "not_authorized":
       return {
