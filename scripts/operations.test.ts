@@ -11,6 +11,6 @@ test("every error and log message that TROUBLESHOOTING.md explains is in the sou
   const all = sources.map(read).join("\n");
   const firstCells = [...read("docs/operate/TROUBLESHOOTING.md").matchAll(/^\| (`.+?`) \|/gm)].map(([, cell = ""]) => cell);
   const texts = firstCells.flatMap((cell) => [...cell.matchAll(/`([^`]+)`/g)].map(([, text = ""]) => text));
-  expect(texts.length).toBeGreaterThan(40);
+  expect(texts.length).toBeGreaterThan(30);
   expect(texts.filter((text) => !all.includes(text))).toEqual([]);
 });

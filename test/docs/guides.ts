@@ -118,7 +118,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Start the node again": "start_node",
       "A restore of an older backup": "copies_read_nothing_new",
       "encrypts them for one machine": "export SYSTEMD_CREDENTIAL_SECRET=/run/credential.secret && systemd-id128 new > /etc/machine-id",
-      "Save this example": `sed -n '/^import ctypes/,/os.close/p' "$REPO/docs/operate/KEYS.md" > log-reads.py`,
+      "Copy `contrib/audit/log-reads.py`": 'cp "$REPO/contrib/audit/log-reads.py" .',
       "Stop all nodes": "stop_nodes",
       "Start the nodes with it": "start_node && start_other_nodes cluster.json",
     },
@@ -175,6 +175,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     commands: {
       "out/again.csv": { check: "kiseki cat kiseki://climate/labels.csv kiseki://climate/again.csv | diff <(seq 1000; seq 1000) -" },
       "kiseki mount /mnt/datasets": { check: "runuser -u alice ls /mnt/datasets && ! touch /mnt/datasets/x" },
+      "--out issuer.json": { check: "kiseki namespace create by-issuer --owner alice --bytes 1G --credentials issuer.json" },
       "kiseki mount /mnt/all": { check: "touch /mnt/all/climate && ! touch /mnt/all/datasets/x" },
       "--serial": { placeholder: ["7ca8...", "$(kiseki tenant grants acme --ca /srv/kiseki/pki | awk '/alice/ { print $2 }')"] },
     },
@@ -185,6 +186,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Select old files": "create_dataset /nvme/old && touch -d '1 year ago' /nvme/old/* && kiseki sync /nvme/old kiseki://default/old",
     },
     commands: {
+      "kiseki mount": { check: "kiseki quota /mnt/alice | grep -E '100(.0)? GiB'" },
       "-delete": {
         check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -ctime +30 | grep -q labels`,
       },
@@ -216,6 +218,8 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     longFrom: "an unused bucket prefix",
   },
   "docs/operate/TENANTS.md": {
+    // This shortens the rewrite's wait for running mounts.
+    instructions: { "A rotation creates": "kiseki policy set key_health_interval_ms=1s --data-dir /srv/kiseki" },
     commands: {
       "tenant passphrase": { types: NEW_PASSPHRASE, check: "grep -q sealedKek acme.json" },
       "namespace delete": { types: ["photos"] },
