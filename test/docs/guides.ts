@@ -254,5 +254,4 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/reference/COMPATIBILITY.md": {
     instructions: { "stop the node, and start it once": "stop_node", "stop the old node": "stop_node" },
   },
-  "docs/reference/OLD-RELEASES.md": { instructions: { "stop the old node": "stop_node" } },
 };
