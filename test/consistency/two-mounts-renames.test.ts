@@ -104,4 +104,26 @@ describe.each([
     );
     expect(lines).toEqual(["found: [['file'], ['file']]"]);
   });
+
+  test.each([
+    ["a lookup", "pass"],
+    ["a listing", 'os.listdir(f"{B}/out")'],
+  ])("[SHARE-17] a rename keeps the working directory and the mounts in a moved directory that %s has found", async (_how, find) => {
+    const lines = await onAll(
+      mounts,
+      py`
+        import subprocess
+        A, B = TOPS
+        for name in ("in/job/scratch", "out", "done"): os.makedirs(f"{A}/{name}")
+        os.stat(f"{B}/in/job"); os.rename(f"{A}/in/job", f"{A}/out/job")
+        ${find}
+        os.chdir(f"{B}/out/job"); subprocess.run(["mount", "-c", "-t", "tmpfs", "none", "scratch"], check=True)
+        try:
+            put(f"{A}/out/other"); os.rename(f"{B}/out/job", f"{B}/done/job")
+            show("kept", [os.getcwd() == f"{B}/done/job", os.path.ismount("scratch")])
+        finally: subprocess.run(["umount", "-c", "scratch"]); os.chdir("/")
+      `,
+    );
+    expect(lines).toEqual(["kept: [True, True]"]);
+  });
 });

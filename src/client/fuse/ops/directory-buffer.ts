@@ -6,6 +6,7 @@ import { ANY_INO } from "../invalidate/last-entries.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import { storeU64 } from "../wire/attributes.ts";
 import { endTimeout, putEntry, type ReplySettings } from "../wire/replies.ts";
+import { listedAfterMove } from "./move-progress.ts";
 
 /** Limit of one READDIR reply. A kernel that asks for more sends another request. */
 const BUFFER_BYTES = 64 * 1024;
@@ -58,6 +59,7 @@ export class DirectoryBuffer {
       else {
         const isKept = isHeld && this.#names.given(this.#directory, name, ino);
         putEntry(words, start, attr, this.#settings, isKept);
+        listedAfterMove(attr.movedFrom);
       }
     }
     storeU64(words, dirent + fuse_dirent.ino, this.#settings.owner.shownIno?.(ino) ?? ino);

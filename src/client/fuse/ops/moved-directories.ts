@@ -3,7 +3,8 @@
  * moves the old one. That fails with ESTALE while any rename of this mount is in progress, or the old parent is locked (__d_unalias() in
  * fs/dcache.c). The mount does not see that failure.
  *
- * - A rename would always fail, so it gets a placeholder (rename-race.ts), which has no old dentry.
+ * - A rename would always fail, so it gets a placeholder (rename-race.ts), which has no old dentry. It gets none once the kernel may have
+ *   moved the dentry, because a placeholder would drop that, with its mounts and the path of a working directory.
  * - A second lookup may be the kernel's retry, so the old dentry is dropped before it. That helps unless an application still uses it.
  */
 import { isStale } from "#client/fs/posix/errno.ts";
@@ -11,11 +12,9 @@ import type { Place } from "#client/fs/posix/vfs.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { pathCallOf } from "#common/process/system/current-syscall.ts";
 import { BLOCKED_MS } from "../invalidate/name-notifier.ts";
+import { progress } from "./move-progress.ts";
 import type { OperationContext } from "./operation-context.ts";
 import type { Placeholder } from "./rename-race.ts";
-
-/** What has happened since the move. A promise: the old dentry is being dropped. */
-const progress = new WeakMap<Place, "looked up" | Promise<void> | "dropped">();
 
 /** Resolves to the placeholder that the lookup must get instead of the directory, or to null. */
 export function afterMove(context: OperationContext, pid: number, former: Place | null | undefined): Promise<Placeholder | null> | null {
@@ -23,7 +22,7 @@ export function afterMove(context: OperationContext, pid: number, former: Place 
 }
 
 async function prepare(context: OperationContext, pid: number, former: Place): Promise<Placeholder | null> {
-  if (context.names.isFirstAttempt(pid) && (await pathCallOf(pid)) === "rename") return "silent";
+  if (!progress.has(former) && context.names.isFirstAttempt(pid) && (await pathCallOf(pid)) === "rename") return "silent";
   const before = progress.get(former);
   const next = before === "looked up" ? drop(context, former) : (before ?? "looked up");
   progress.set(former, next);
