@@ -70,6 +70,28 @@ describe.each([
     expect(lines).toEqual(["2: EEXIST", "links: [2, 2, 2, 2]"]);
   });
 
+  test("[SHARE-17] calls without a request of their own get the real inode after a rename, and for a hard link", async () => {
+    const lines = await onAll(
+      mounts,
+      py`
+        import socket, threading
+        A, B = TOPS; os.chdir(B); changes = iter(range(10**6))
+        def uncache(): os.path.exists("absent"); os.mknod(f"{A}/change{next(changes)}")
+        def rename_here(old, new): thread = threading.Thread(target=os.rename, args=(old, new)); thread.start(); thread.join()
+        def use_path(name): fd = os.open(name, os.O_PATH); os.chmod(f"/proc/self/fd/{fd}", 0o600); os.close(fd)
+        uncache(); os.mknod("file"); rename_here("file", "renamed"); use_path("renamed")
+        server = socket.socket(socket.AF_UNIX); server.bind("bound"); server.listen()
+        rename_here("bound", "socket"); socket.socket(socket.AF_UNIX).connect("socket")
+        os.mkfifo("pipe"); reader = os.open("pipe", os.O_RDONLY | os.O_NONBLOCK); os.rename(f"{A}/pipe", f"{A}/fifo")
+        os.write(os.open("fifo", os.O_WRONLY | os.O_NONBLOCK), b"x"); show("read", os.read(reader, 1))
+        os.link("renamed", "link")
+        for _ in range(${JOBS}): uncache(); os.stat("renamed"); use_path("link")
+        os.chdir("/")
+      `,
+    );
+    expect(lines).toEqual(["read: b'x'"]);
+  });
+
   test("[SHARE-17, DIFF-13] a directory that is moved away during its removal stays usable", async () => {
     const lines = await onAll(
       mounts,

@@ -28,6 +28,8 @@ export interface LastEntry {
 
 export class LastEntries {
   readonly #byThread = new Map<number, LastEntry>();
+  /** When a change of this mount last had each directory's lock. */
+  readonly #lockedAtMs = new Map<number, number>();
   readonly #isNeeded: boolean;
   #sweptAtMs = 0;
 
@@ -43,12 +45,23 @@ export class LastEntries {
     if (atMs - this.#sweptAtMs > REMEMBERED_MS) {
       this.#sweptAtMs = atMs;
       for (const [thread, entry] of this.#byThread) if (atMs - entry.atMs > REMEMBERED_MS) this.#byThread.delete(thread);
+      for (const [locked, lockedAtMs] of this.#lockedAtMs) if (atMs - lockedAtMs > REMEMBERED_MS) this.#lockedAtMs.delete(locked);
     }
     this.#byThread.set(pid, { directory, name, ino, atMs, kind, hasGoneOn: false, running: undefined });
   }
 
   of(pid: number): LastEntry | undefined {
     return this.#byThread.get(pid);
+  }
+
+  /** Records that a change has the directory's lock. */
+  noteLocked(directory: number): void {
+    this.#lockedAtMs.set(directory, requestNowMs());
+  }
+
+  /** Whether the entry can be the source of a rename that is still running. A rename keeps the source's directory locked. */
+  mayBeSource({ directory, atMs, hasGoneOn }: LastEntry): boolean {
+    return !hasGoneOn && (this.#lockedAtMs.get(directory) ?? atMs) <= atMs;
   }
 
   /** Records that the thread asks for attributes, which it does before a new path walk, and before a removal. */

@@ -6,7 +6,7 @@
  * attributes and another node id. The kernel then sends the rename, and the node decides. The placeholder is never cached under a name. If the
  * call was no rename after all, its next request fails with ESTALE, and the kernel looks the name up again.
  */
-import { FsError } from "#client/fs/posix/errno.ts";
+import { FsError, isStale } from "#client/fs/posix/errno.ts";
 import { type Attr, type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { pathCallOf } from "#common/process/system/current-syscall.ts";
@@ -14,7 +14,7 @@ import type { LastEntry } from "../invalidate/last-entries.ts";
 import { PLACEHOLDER_GENERATION } from "../wire/node-ids.ts";
 import type { OperationContext } from "./operation-context.ts";
 
-/** "probing": the kernel must ask for the placeholder's attributes, so that no call makes it a working directory. */
+/** "probing": the kernel must ask for the placeholder's attributes, so that no call enters it, or opens it as a FIFO. */
 export type Placeholder = "silent" | "probing";
 
 /** Resolves to the placeholder that a lookup must get instead of `attr`, or to null. It returns null at once in the usual case. */
@@ -29,7 +29,7 @@ export function placeholderFor(
   const { lastEntries, expiries } = context.names;
   // The source came from the thread's previous lookup, or from a cached dentry. That cannot expire while the rename has its directory.
   const last = lastEntries.of(pid);
-  const previous = last?.ino === attr.ino && !last.hasGoneOn ? last : null;
+  const previous = last?.ino === attr.ino && lastEntries.mayBeSource(last) ? last : null;
   const isSameName = previous?.directory === directory && previous.name === name;
   // The kernel repeats a lookup whose result differs from its dentry. If the placeholder was the source's, the target must not get it too.
   if (previous?.kind === "placeholder") return isSameName ? decide(context, pid, attr, true) : null;
@@ -40,18 +40,30 @@ export function placeholderFor(
 async function unlessHardLink(context: OperationContext, pid: number, attr: Attr, other: LastEntry): Promise<Placeholder | null> {
   // A recall that has arrived takes effect only then (fs/inodes/lease-recall.ts).
   await new Promise((resolve) => setImmediate(resolve));
-  return context.vfs.holdsName?.(other.directory, other.name, attr.ino) === false ? await decide(context, pid, attr, true) : null;
+  if (context.vfs.holdsName?.(other.directory, other.name, attr.ino) !== false) return null;
+  const hasLinks = attr.nlink > 1 && (attr.mode & FileType.MASK) !== FileType.DIRECTORY;
+  return hasLinks && (await stillExists(context, other)) ? null : await decide(context, pid, attr, true);
+}
+
+/** Asks the node about an entry that no lease covers. */
+async function stillExists({ vfs }: OperationContext, { directory, name, ino }: LastEntry): Promise<boolean> {
+  try {
+    return (await vfs.lookup(directory, name))?.ino === ino;
+  } catch (error) {
+    if (isStale(error)) return false;
+    throw error;
+  }
 }
 
 /** `followsLookup`: the thread has just found the same inode, which happens in no other call's second attempt. */
 async function decide({ names }: OperationContext, pid: number, attr: Attr, followsLookup: boolean): Promise<Placeholder | null> {
   const call = await pathCallOf(pid);
   if (call !== "rename" && call !== "unknown") return null;
-  const isDirectory = (attr.mode & FileType.MASK) === FileType.DIRECTORY;
+  const type = attr.mode & FileType.MASK;
   // Even a rename makes requests about the directories on its paths. A call may fail with ESTALE only once.
-  const mayBeUsed = isDirectory || call === "unknown";
+  const mayBeUsed = type === FileType.DIRECTORY || call === "unknown";
   if (mayBeUsed && !followsLookup && !names.isFirstAttempt(pid)) return null;
-  return isDirectory && call === "unknown" ? "probing" : "silent";
+  return type !== FileType.REGULAR && call === "unknown" ? "probing" : "silent";
 }
 
 /** Fails a request about a placeholder. @throws FsError ESTALE */
