@@ -52,6 +52,32 @@ test("[SHARE-20] the bar of a directory ends with its names' 5 s, however long e
   expect(lines).toEqual(["links: 2", ...NO_STALE_NAME]);
 });
 
+test.each([
+  ["unlink", 'os.unlink(f"{A}/d/name")'],
+  ["rename", 'os.rename(f"{A}/d/source", f"{A}/d/name")'],
+])("[ATTR-3] the link count is exact after %s removes a name that another mount has just given to another file", async (kind, remove) => {
+  const lines = await lab.python(
+    "/",
+    py`
+      sys.path.append("${import.meta.dir}")
+      from blocked_directory import Background, Blocker
+      A, B = "${blocked.path}/links-${kind}", "${lab.mount.path}/links-${kind}"
+      os.makedirs(f"{B}/d")
+      for name in ("d/name", "d/source", "linked"): put(f"{B}/{name}")
+      os.link(f"{B}/linked", f"{B}/link")
+      blocker = Blocker(f"{A}/d/name"); removal = Background(lambda: ${remove})
+      # The kernel locks the file after its lookup.
+      stack = f"/proc/{removal.thread.native_id}/stack"
+      while b"fuse_" in (frames := get(stack)) or b" vfs_${kind}+" not in frames: time.sleep(0.01)
+      os.rename(f"{B}/link", f"{B}/d/name"); linked = os.open(f"{A}/linked", os.O_RDONLY)
+      before = os.fstat(linked).st_nlink
+      blocker.release(); removal.result()
+      show("links", [before, os.fstat(linked).st_nlink])
+    `,
+  );
+  expect(lines).toEqual(["links: [2, 1]"]);
+});
+
 test("[SHARE-2, UPGRADE-1] the old names stay unreachable during a live upgrade", async () => {
   const lines = await whileBlocked(
     py`

@@ -1,4 +1,4 @@
-"""Holds a directory's kernel lock without any request that its mount could see."""
+"""Holds the kernel lock of a directory or a file without any request that its mount could see."""
 
 import ctypes
 import fcntl
@@ -18,26 +18,30 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Blocker:
-    """Lists the directory into a page whose fault stays unanswered until `release`."""
+    """Lists a directory into a page whose fault stays unanswered until `release`, or writes that page to a file."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, path: str) -> None:
         self.faults = libc.syscall(USERFAULTFD, os.O_CLOEXEC | os.O_NONBLOCK)
         assert self.faults >= 0, os.strerror(ctypes.get_errno())
         self.page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
         address = ctypes.addressof(ctypes.c_char.from_buffer(self.page))
         fcntl.ioctl(self.faults, UFFDIO_API, struct.pack("QQQ", UFFD_API, 0, 0))
         fcntl.ioctl(self.faults, UFFDIO_REGISTER, struct.pack("QQQQ", address, mmap.PAGESIZE, MODE_MISSING, 0))
-        self.listed = os.open(directory, os.O_RDONLY)
-        # A listing's first request brings entries to cache, whose timeouts would start only at the release.
-        assert libc.syscall(GETDENTS64, self.listed, ctypes.create_string_buffer(DOT_BYTES), DOT_BYTES) == DOT_BYTES
-        self.lister = threading.Thread(target=libc.syscall, args=(GETDENTS64, self.listed, ctypes.c_void_p(address), mmap.PAGESIZE))
-        self.lister.start()
+        if os.path.isdir(path):
+            self.fd = os.open(path, os.O_RDONLY)
+            # A listing's first request brings entries to cache, whose timeouts would start only at the release.
+            assert libc.syscall(GETDENTS64, self.fd, ctypes.create_string_buffer(DOT_BYTES), DOT_BYTES) == DOT_BYTES
+            self.caller = threading.Thread(target=libc.syscall, args=(GETDENTS64, self.fd, ctypes.c_void_p(address), mmap.PAGESIZE))
+        else:
+            self.fd = os.open(path, os.O_WRONLY)
+            self.caller = threading.Thread(target=libc.write, args=(self.fd, ctypes.c_void_p(address), 1))
+        self.caller.start()
         select.select([self.faults], [], [])
 
     def release(self) -> None:
         os.close(self.faults)
-        self.lister.join()
-        os.close(self.listed)
+        self.caller.join()
+        os.close(self.fd)
 
 
 class Background:

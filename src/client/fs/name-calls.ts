@@ -55,10 +55,11 @@ export class NameCalls {
     const directory = await this.#volumes.directory(parent);
     const { request = 0 } = caller;
     const access = this.#access(caller);
+    const held = volume.namespace.directories.heldEntry(directory.number, name)?.number;
     let removed: Inode | null;
     if (reserved.isDay(directory)) removed = await tree.unlink(await reserved.holderOf(directory, name), name, request, access);
     else removed = await (trash ?? tree).unlink(directory, name, request, access);
-    if (removed !== null) volume.forgetDeleted(removed);
+    if (removed !== null) await afterRemoval(volume, removed, held);
   }
 
   async rmdir(caller: Caller, parent: number, name: Name, victim?: number): Promise<void> {
@@ -94,10 +95,11 @@ export class NameCalls {
     const rename = (checks: RemovalChecks): Promise<Inode | null> =>
       tree.rename(from, name, to, newName, flags, caller.request, checks, whiteoutBy);
     const mayReplace = (flags & ~RenameFlag.WHITEOUT) === 0 && to === newDir;
+    const held = volume.namespace.directories.heldEntry(to.number, newName)?.number;
     const replaced = await this.#sparing(caller, victim, (access) =>
       trash !== null && mayReplace ? trash.remove(to, newName, access, rename) : rename(access),
     );
-    if (replaced !== null) volume.forgetDeleted(replaced);
+    if (replaced !== null) await afterRemoval(volume, replaced, held);
   }
 
   async create(caller: Caller, parent: number, name: Name, mode: number, flags: number): Promise<CreatedFile> {
@@ -160,4 +162,13 @@ export class NameCalls {
 /** Throws EINVAL for a placeholder name, which is reserved for corrupt entries. */
 function requireNewName(name: Name): void {
   if (hashOfPlaceholder(name) !== null) throw new FsError("EINVAL");
+}
+
+/**
+ * The kernel lowers the link count of the inode that it has looked up. Another mount may have given the name to `removed` since, unless the
+ * name was leased at the start of the call, with the inode number `held`.
+ */
+async function afterRemoval(volume: Volume, removed: Inode, held: number | undefined): Promise<void> {
+  volume.forgetDeleted(removed);
+  if (held !== removed.number && !removed.isGone) await volume.namespace.kernel?.invalidateAttributes(removed.ino);
 }
