@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { cleanUp, TestMount } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
+import { activityOf } from "../support/mount/request-counts.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 
 const JOBS = IS_LONG ? 400 : 20;
@@ -148,4 +149,19 @@ describe.each([
     );
     expect(lines).toEqual(["kept: [True, True]"]);
   });
+});
+
+test("a mount that is alone removes a directory with one request, after an exchange or a failed rename", async () => {
+  await using mount = await TestMount.mount(lab.node);
+  const lines = await onAll(
+    [mount],
+    py`
+      os.chdir(TOPS[0])
+      for name in ("one", "two", "source", "full", "full/entry"): os.mkdir(name)
+      renameat2("one", "two", 2); os.rmdir("two")
+      do("rename", os.rename, "source", "full"); os.rename("full/entry", "entry"); os.rmdir("full")
+    `,
+  );
+  expect(lines).toEqual(["rename: ENOTEMPTY"]);
+  expect((await activityOf(mount.path)).fuse.rmdir?.latency.count).toBe(2);
 });

@@ -140,14 +140,25 @@ function rename(context: OperationContext): MaybePromise<void> {
   const name = request.name(namesAt);
   const newName = request.lastName(request.endOfString(namesAt) + 1);
   const isHeld = (directory: number, of: Name): boolean => vfs.holdsName?.(directory, of, undefined) ?? true;
-  const victim = (flags & RenameFlag.EXCHANGE) === 0 ? names.lookedUp(request.pid, newParent, newName) : undefined;
-  return changing(context, [parent, newParent], () => {
-    const movesTarget = (flags & RenameFlag.EXCHANGE) !== 0 && names.moves(newParent, newName, parent, name);
+  const isExchange = (flags & RenameFlag.EXCHANGE) !== 0;
+  const victim = isExchange ? undefined : names.lookedUp(request.pid, newParent, newName);
+  const [source, target] = [names.cachedAs(parent, name) ?? null, names.cachedAs(newParent, newName) ?? null];
+  const leave = (underName: number | null, underNewName: number | null): void => {
+    names.retarget(parent, name, underName);
+    names.retarget(newParent, newName, underNewName);
+  };
+  return changing(context, [parent, newParent], async () => {
+    const movesTarget = isExchange && names.moves(newParent, newName, parent, name);
     const movesSource = names.moves(parent, name, newParent, newName);
-    return after(vfs.rename(caller(), parent, name, newParent, newName, flags, victim), () => {
-      if (movesSource) names.moved(parent, newParent, isHeld(newParent, newName));
-      if (movesTarget) names.moved(newParent, parent, isHeld(parent, name));
-    });
+    try {
+      await vfs.rename(caller(), parent, name, newParent, newName, flags, victim);
+    } catch (error) {
+      leave(source, target);
+      throw error;
+    }
+    leave(isExchange ? target : null, source);
+    if (movesSource) names.moved(parent, newParent, isHeld(newParent, newName));
+    if (movesTarget) names.moved(newParent, parent, isHeld(parent, name));
   });
 }
 
