@@ -300,3 +300,26 @@ test("a large delta is read back from etcd, where its parts are sorted by key", 
   }
   expect(log.entriesAfter(0).map(({ seq, delta }) => [seq, delta.puts.length])).toEqual([[1, 13]]);
 });
+
+test("a new owner avoids the keys of leftover parts, with which a replica of 0.9.0 would complete its entry", async () => {
+  const prefix = "leftover/";
+  const { revision: epoch } = await etcd.txn([], [{ put: `${prefix}owner/t`, value: "me" }]);
+  const mark = newMark();
+  const [log, replica] = [new ShardLog("t", "n", mark, () => undefined), new ShardLog("t", "n", mark, () => undefined)];
+  const entries = new EntryWriter(mark);
+  const value = crypto.getRandomValues(new Uint8Array(60 * 1024));
+  const puts = Array.from({ length: 13 }, (_, i) => ({ key: new Uint8Array(9).fill(i), link: 0, chunks: [], value }));
+  entries.add({ session: new Uint8Array(16), delta: makeDelta(1, { puts }), seq: 1, previousSeq: 0, syncedSeq: 0, timeMs: 1 });
+  const parts = Math.ceil(entries.bytes.length / BATCH_MAX_BYTES);
+  // The dead owner has stored all leading parts of another entry, whose number and size are the same.
+  for (let part = 0; part < parts - 1; part++)
+    for (const each of [log, replica]) each.received({ tenant: "t", namespace: "n", seq: 1, part, parts }, new Uint8Array(BATCH_MAX_BYTES));
+  const onLost = () => undefined;
+  log.own(new TenantLog({ etcd, prefix, tenant: "t", epoch, head: null, isOwner: () => true, onLost, etcdQuota, parallelParts }));
+  log.append(entries, 1);
+  await log.sync();
+  // Earlier releases take a listing in the order of its keys.
+  for (const { key, value: part } of (await etcd.list(`${prefix}~log/`)).values)
+    replica.received(parseLogKey(key.slice(prefix.length)), part);
+  expect(replica.entriesAfter(0).map(({ seq, delta }) => [seq, delta.puts.length])).toEqual([[1, 13]]);
+});
