@@ -21,6 +21,7 @@ export interface KnownInodes {
 export class LeaseAhead {
   readonly #namespace: KnownInodes;
   #lastChangeMs = Number.NEGATIVE_INFINITY;
+  #lastChanged = 0;
   /** The inodes of the walk's last request, and how many of them have been changed without their lease all the same. */
   #asked = new Set<number>();
   #refusedCount = 0;
@@ -37,12 +38,14 @@ export class LeaseAhead {
     const file = inodes.find(({ isDirectory }) => !isDirectory);
     const dir = file?.foundIn;
     if (file === undefined || dir?.cachedDirectory == null) return [];
-    const beforeMs = this.#lastChangeMs;
-    this.#lastChangeMs = performance.now();
+    const [before, beforeMs] = [this.#lastChanged, this.#lastChangeMs];
+    [this.#lastChanged, this.#lastChangeMs] = [file.number, performance.now()];
     if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) {
       this.#asked.clear();
       return [];
     }
+    // A job that keeps rewriting its status file must not take the other files from the mount that reads them.
+    if (file.number === before) return [];
     // The node reclaims another mount's leases for a long walk, so a refused request is repeated, at doubling distances.
     if (this.#asked.has(file.number)) return Number.isInteger(Math.log2(++this.#refusedCount)) ? this.#leasable(this.#asked) : [];
     const numbers = dir.cachedDirectory.nextToLease(ENTRIES_AT_ONCE);
