@@ -3,6 +3,7 @@ import {
   chmodSync,
   closeSync,
   existsSync,
+  mkdirSync,
   mkdtempSync,
   openSync,
   readdirSync,
@@ -12,7 +13,7 @@ import {
   symlinkSync,
   writeFileSync,
 } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { CacheDirectory } from "./cache-directory.ts";
 import { Pool, type PoolOwner } from "./pool.ts";
 import { scrub } from "./scrub.ts";
@@ -70,6 +71,41 @@ test("[PASS-4] an image that an application still reads is kept, and scrubbed on
   closeSync(reader);
   expect(await scrub(directory)).toMatchObject([{ id: pool.id, state: "wiped" }]);
   expect(existsSync(pool.path)).toBe(false);
+});
+
+test.each([
+  [0o755, ["artifacts/model.pt", "meta.yaml"]],
+  [0o755, ["chunks/00/0"]],
+  [0o755, []],
+  [0o700, ["checkpoint"]],
+  [0o700, ["pool.lock", "checkpoint"]],
+  [0o700, ["policy.json", "files/model.pt", "chunks/0.0.1", "staging/next"]],
+])("[OUTAGE-6] a scrub leaves a user's directory of mode %d with %j, although it has the name of a pool", async (mode, names) => {
+  const directory = CacheDirectory.open(cacheDir());
+  const runs = ["ab".repeat(16), `.new-${"cd".repeat(16)}`].map((name) => join(cacheDir(), "runs", name));
+  for (const path of [...runs, join(cacheDir(), "empty")]) mkdirSync(path, { recursive: true });
+  chmodSync(join(cacheDir(), "empty"), 0o755);
+  for (const run of runs) chmodSync(run, mode);
+  const files = runs.flatMap((run) => names.map((name) => join(run, name)));
+  for (const path of files) {
+    mkdirSync(dirname(path), { recursive: true });
+    writeFileSync(path, "precious");
+  }
+  const before = readdirSync(cacheDir(), { recursive: true });
+  expect([await scrub(directory, { dryRun: true }), await scrub(directory)]).toEqual([[], []]);
+  expect(readdirSync(cacheDir(), { recursive: true }).sort()).toEqual([...before, "node.lock"].sort());
+  expect(files.map((path) => readFileSync(path, "utf8"))).toEqual(files.map(() => "precious"));
+});
+
+test.each(["its record", "its control files"])("[OUTAGE-6] a dead pool that has lost %s is still wiped", async (lost) => {
+  const directory = CacheDirectory.open(cacheDir());
+  const pool = await Pool.create(directory, owner, limits);
+  writeFileSync(pool.chunkPath("ab".repeat(32)), "plain text");
+  await pool.close({ wipe: false });
+  if (lost === "its record") writeFileSync(join(pool.path, "pool.lock"), "");
+  else for (const name of ["pool.lock", "reserved"]) rmSync(join(pool.path, name), { force: true });
+  expect(await scrub(directory)).toMatchObject([{ id: pool.id, state: "wiped" }]);
+  expect(readdirSync(cacheDir())).toEqual(["node.lock"]);
 });
 
 test("a dead pool is adopted by its tenant only", async () => {

@@ -72,10 +72,10 @@ test("[HOST-4] dead and half-created pools are wiped in their real location", as
   fill(pool.path, "secret");
   await pool.close({ wipe: false });
   const unfinished = `.new-${"cd".repeat(16)}`;
-  mkdirSync(join(dirname(pool.path), unfinished));
+  mkdirSync(join(dirname(pool.path), unfinished), { mode: 0o700 });
   const { moved, victim } = swap(pool);
   const spared = join(dirname(victim), unfinished);
-  mkdirSync(spared);
+  mkdirSync(spared, { mode: 0o700 });
   // A scrub also scans the directory that it opened, whatever the path names now.
   const again = await scrub(directory);
   expect(again.map(({ id, state, files }) => ({ id, state, files }))).toEqual([{ id: pool.id, state: "wiped", files: 3 }]);
