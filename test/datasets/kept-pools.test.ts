@@ -60,7 +60,9 @@ test("[KEPT-1, STAGE-11] reader threads serve a kept pool beside a plaintext one
 
   await runOk(KISEKI, ["stage", "--release", join(mount.path, "train")]);
   await until(async () => (await keptIn(shared))[0]?.users.length === 0, "the pool to be unused");
-  expect(await site.cost(() => site.epoch(mount))).toBeGreaterThan(0.5);
+  // The blocks that the main thread has served stay in memory. Their number depends on when the reader threads took over.
+  const inMemory = (await cacheStats(mount)).l1.bytes / TRAIN_BYTES;
+  expect(await site.cost(() => site.epoch(mount))).toBeGreaterThan(Math.max(600_000 / TRAIN_BYTES, 0.99 - inMemory));
   await mount.unmount();
 });
 
