@@ -146,6 +146,24 @@ test("[KEPT-5, STAGE-12] a dataset that cannot fit deletes no pool and fetches l
   expect(pools.map(existsSync)).toEqual([false, true]);
 });
 
+test("[KEPT-5] the files behind symbolic and hard links count towards a dataset's size, each of them once", async () => {
+  const mount = await TestMount.mount(site.node);
+  const script = `mkdir to-files to-directory hard twice; ln -s ../mixed/small to-directory/; ln -s .. twice/up; ln -s . twice/self
+    (cd to-files; ln -s ../mixed/small/* .); mkdir other; head -c 36M /dev/urandom | split -a 3 -b ${SMALL_FILE_BYTES} - other/
+    ln other/* hard/; cd twice; ln -s ../to-files ../to-directory ../mixed/small/a[a-m]* .`;
+  await runOk("bash", ["-ec", script], { cwd: mount.path });
+  await mount.unmount();
+  await site.admin("snapshot", "create", "kiseki://default", "links");
+  const shared = sharedPath();
+  const pools = [await site.keep(shared, "a"), await site.keep(shared, "b")];
+  for (const path of ["to-files", "to-directory", "hard"]) {
+    const { status, stderr } = await site.tryKeep(shared, `kiseki://default@links/${path}`, "--cache-dir-max", "40M");
+    expect([path, status, stderr.includes("CacheCapacityExceeded"), ...pools.map(existsSync)]).toEqual([path, 1, true, true, true]);
+  }
+  await site.keep(shared, "kiseki://default@links/twice", "--cache-dir-max", "66M");
+  expect(pools.map(existsSync)).toEqual([false, true]);
+});
+
 test("[STAGE-12] of three jobs with small files on a disk for one, one completes", async () => {
   const disk = await smallDisk("96M");
   const job = (n: number) =>
