@@ -22,3 +22,16 @@ test("an invalidation waits once for a runnable thread that has its entry, and n
     for (const child of [busy, asleep]) child.kill();
   }
 });
+
+test("[ATOMIC-9] a rename's source stays known while the kernel repeats the lookup of its target", () => {
+  const entries = new LastEntries(true);
+  const source = () => entries.beforeName(9, 1, "target")?.ino;
+  entries.note(9, 1, "source", 7);
+  entries.note(9, 1, "target", 8);
+  expect(source()).toBe(7);
+  entries.noteAbsent(9, 1, "target");
+  expect([source(), entries.of(9).name]).toEqual([7, "source"]);
+  entries.note(9, 1, "target", 8);
+  entries.noteGetattr(9);
+  expect(source()).toBeUndefined();
+});

@@ -20,6 +20,8 @@ export interface LastEntry {
   readonly atMs: number;
   /** ../ops/rename-race.ts explains a placeholder. */
   readonly kind: "directory" | "placeholder" | "other";
+  /** The thread's latest entry under another name, as long as this is its last one. */
+  before: LastEntry | undefined;
   /** The thread has made another request since. */
   hasGoneOn: boolean;
   /** Resolves when the thread has run. It is null once that is known, and undefined until an invalidation asks. */
@@ -47,7 +49,23 @@ export class LastEntries {
       for (const [thread, entry] of this.#byThread) if (atMs - entry.atMs > REMEMBERED_MS) this.#byThread.delete(thread);
       for (const [locked, lockedAtMs] of this.#lockedAtMs) if (atMs - lockedAtMs > REMEMBERED_MS) this.#lockedAtMs.delete(locked);
     }
-    this.#byThread.set(pid, { directory, name, ino, atMs, kind, hasGoneOn: false, running: undefined });
+    const before = this.beforeName(pid, directory, name);
+    if (before !== undefined) before.before = undefined;
+    this.#byThread.set(pid, { directory, name, ino, atMs, kind, before, hasGoneOn: false, running: undefined });
+  }
+
+  /** Records a reply that the name is absent. */
+  noteAbsent(pid: number, directory: number, name: Name): void {
+    const before = this.beforeName(pid, directory, name);
+    if (before === undefined) this.forget(pid);
+    else this.#byThread.set(pid, before);
+  }
+
+  /** The thread's latest entry under another name. The kernel repeats a lookup whose result differs from its dentry. */
+  beforeName(pid: number, directory: number, name: Name): LastEntry | undefined {
+    const last = this.#byThread.get(pid);
+    if (last?.directory !== directory || last.name !== name) return last;
+    return last.hasGoneOn ? undefined : last.before;
   }
 
   of(pid: number): LastEntry | undefined {

@@ -14,7 +14,7 @@ export interface NamedAttr {
 
 /** Records an entry for the thread `pid`, and returns whether the kernel may cache its dentry. Call it in the same tick as the reply. */
 export function giveName({ vfs, names }: OperationContext, pid: number, { directory, name, attr }: NamedAttr): boolean {
-  if (attr === null) names.lastEntries.forget(pid);
+  if (attr === null) names.lastEntries.noteAbsent(pid, directory, name);
   else names.lastEntries.note(pid, directory, name, attr.ino, (attr.mode & FileType.MASK) === FileType.DIRECTORY ? "directory" : "other");
   const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino) ?? true;
   return isHeld && names.given(directory, name, attr === null ? null : attr.ino);

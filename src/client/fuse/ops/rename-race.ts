@@ -29,7 +29,9 @@ export function placeholderFor(
   const { lastEntries, expiries } = context.names;
   // The source came from the thread's previous lookup, or from a cached dentry. That cannot expire while the rename has its directory.
   const last = lastEntries.of(pid);
-  const previous = last?.ino === attr.ino && lastEntries.mayBeSource(last) ? last : null;
+  // The other mount's rename can also come between two lookups of the target.
+  const source = last?.ino === attr.ino ? last : lastEntries.beforeName(pid, directory, name);
+  const previous = source?.ino === attr.ino && lastEntries.mayBeSource(source) ? source : null;
   const isSameName = previous?.directory === directory && previous.name === name;
   // The kernel repeats a lookup whose result differs from its dentry. If the placeholder was the source's, the target must not get it too.
   if (previous?.kind === "placeholder") return isSameName ? decide(context, pid, attr, true) : null;
