@@ -44,7 +44,8 @@ async function unlessHardLink(context: OperationContext, pid: number, attr: Attr
   await new Promise((resolve) => setImmediate(resolve));
   if (context.vfs.holdsName?.(other.directory, other.name, attr.ino) !== false) return null;
   const hasLinks = attr.nlink > 1 && (attr.mode & FileType.MASK) !== FileType.DIRECTORY;
-  return hasLinks && (await stillExists(context, other)) ? null : await decide(context, pid, attr, true);
+  const placeholder = await decide(context, pid, attr, true);
+  return placeholder !== null && hasLinks && (await stillExists(context, other)) ? null : placeholder;
 }
 
 /** Asks the node about an entry that no lease covers. */
