@@ -147,20 +147,20 @@ test("[KEPT-5, STAGE-12] a dataset that cannot fit deletes no pool and fetches l
 });
 
 test("[KEPT-5] the files behind symbolic and hard links count towards a dataset's size, each of them once", async () => {
-  const mount = await TestMount.mount(site.node);
-  const script = `mkdir to-files to-directory hard twice; ln -s ../mixed/small to-directory/; ln -s .. twice/up; ln -s . twice/self
-    (cd to-files; ln -s ../mixed/small/* .); mkdir other; head -c 36M /dev/urandom | split -a 3 -b ${SMALL_FILE_BYTES} - other/
-    ln other/* hard/; cd twice; ln -s ../to-files ../to-directory ../mixed/small/a[a-m]* .`;
-  await runOk("bash", ["-ec", script], { cwd: mount.path });
-  await mount.unmount();
+  const tree = tempDirectory("links-");
+  const script = `mkdir small to-files to-directory hard twice; head -c 36M /dev/urandom | split -a 3 -b ${SMALL_FILE_BYTES} - small/
+    ln small/* hard/; ln -s ../small to-directory/; cd to-files; ln -s ../small/* .
+    cd ../twice; ln -s .. up; ln -s . self; ln -s ../to-files ../to-directory ../small/a[a-m]* .`;
+  await runOk("bash", ["-ec", script], { cwd: tree });
+  await site.admin("sync", tree, "kiseki://default/linked");
   await site.admin("snapshot", "create", "kiseki://default", "links");
   const shared = sharedPath();
   const pools = [await site.keep(shared, "a"), await site.keep(shared, "b")];
   for (const path of ["to-files", "to-directory", "hard"]) {
-    const { status, stderr } = await site.tryKeep(shared, `kiseki://default@links/${path}`, "--cache-dir-max", "40M");
+    const { status, stderr } = await site.tryKeep(shared, `kiseki://default@links/linked/${path}`, "--cache-dir-max", "40M");
     expect([path, status, stderr.includes("CacheCapacityExceeded"), ...pools.map(existsSync)]).toEqual([path, 1, true, true, true]);
   }
-  await site.keep(shared, "kiseki://default@links/twice", "--cache-dir-max", "66M");
+  await site.keep(shared, "kiseki://default@links/linked/twice", "--cache-dir-max", "66M");
   expect(pools.map(existsSync)).toEqual([false, true]);
 });
 
