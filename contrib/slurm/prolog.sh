@@ -195,7 +195,9 @@ keep() {
   # A log file that the site has configured could reveal the pools' ids.
   output=$(kiseki_shared stage --keep --link-into "$JOB_PINS" --credentials "$ROOT_GRANT" --log-file - --timeout "$1" "${@:2}")
   status=$?
-  [ -z "$output" ] || printf '%s\n' "$output" | tee -a "$JOB_LOG" >&2
+  [ -z "$output" ] || printf '%s\n' "$output" >>"$JOB_LOG"
+  # The last line of ERRORS must stay the cause of the last failure.
+  ((status == 0)) || [ -z "$output" ] || printf '%s\n' "$output" >&2
   return $status
 } 2>>"$ERRORS"
 

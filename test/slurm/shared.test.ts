@@ -169,9 +169,9 @@ test("[KEPT-10] the Epilog records the last use of its job's pool, and deletes o
 test("[JOB-8] a mistyped dataset costs a job none of its other pools, wherever it stands", async () => {
   const pool = await keep("/large");
   const job = await Job.submit();
-  expect(await job.call("prolog.sh", "kiseki:/trian,/large,/large/,/vla kiseki-snapshot:v1")).toMatchObject({
+  expect(await job.call("prolog.sh", "kiseki:/trian,/large,/vla,/large/ kiseki-snapshot:v1")).toMatchObject({
     status: 0,
-    stderr: expect.stringMatching(/no such file.*\n.*starts without some of its staged data\n$/),
+    stderr: expect.stringMatching(/stages privately: \/vla: no such file.*\n.*no such file.*\n.*starts without some of its staged data\n$/),
   });
   expect([await job.staging(), await job.task("ls $KISEKI_CACHE_SHARED"), await keptPools()]).toEqual(["kept", pool, [pool]]);
 });
