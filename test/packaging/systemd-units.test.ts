@@ -55,9 +55,9 @@ test("the timer makes a boot scrub before it empties /tmp", async () => {
   expect(command("kiseki-cache-scrub-boot.service", "Before", "", {})).toContain("systemd-tmpfiles-setup.service");
 });
 
-/** The command line of a setting, as systemd runs it: without a shell. */
+/** The last command line of a setting, as systemd runs it: without a shell. */
 function command(unit: string, setting: string, instance: string, variables: Record<string, string>): string[] {
-  const line = new RegExp(`^${setting}=-?(.*)$`, "m").exec(readFileSync(join(units, unit), "utf8"))?.[1] ?? "";
+  const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(-1)?.[1] ?? "";
   return line.split(" ").map((word) =>
     word
       .replace("%f", instance)
