@@ -39,6 +39,7 @@ test("[TRASH-5] a user at the quota sees the bytes of the trash, and frees them"
   expect((await as("kiseki quota .")).match(/(?<=in the trash +)\S+ MiB/g)).toEqual(["8.0 MiB", "8.0 MiB"]);
   await as("rm new; kiseki trash empty");
   expect(JSON.parse(await as("kiseki quota . --json")).trash.bytes).toBe(0);
+  expect((await as("kiseki quota .")).match(/in the trash/g)).toHaveLength(1);
   await as(write);
 });
 

@@ -78,6 +78,12 @@ async function mountWithPool(args: string[], cacheDir = tempDirectory("cache-"))
   return { mount, pool, adopt };
 }
 
+test("a dataset that exceeds cache_l2_max gets only the remedies for that", async () => {
+  const { mount, pool } = await mountWithPool(["-o", "cache_l2_max=20M"]);
+  await expect(stage(pool, "/model/a")).rejects.toThrow(/bytes in use; release another dataset, or raise cache_l2_max$/);
+  await mount.unmount();
+});
+
 test("[STAGE-12] of three jobs with their own cache_dir on a disk for two, two get their dataset, and the third fetches nothing", async () => {
   const disk = await smallDisk("128M");
   const jobs = await Promise.all(["1", "2", "3"].map((name) => mountWithPool([], join(disk, name))));
