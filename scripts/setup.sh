@@ -12,7 +12,7 @@ QUICKSTART_PACKAGES=(findutils util-linux)
 # What scripts/package needs.
 PACKAGE_PACKAGES=(rpm openssl)
 # What the tests need besides: headers and a compiler for the ABI test, and the programs that are run on a mount.
-TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlite3 rsync restic attr acl fuse-overlayfs tar python3 python3-cryptography make e2fsprogs exfat-fuse exfatprogs strace systemd shellcheck iproute2 nftables vde-switch vde-wirefilter etcd-server etcd-client man-db zsh fish faketime jq
+TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlite3 rsync restic attr acl fuse-overlayfs tar python3 python3-cryptography make e2fsprogs exfat-fuse exfatprogs strace systemd shellcheck iproute2 nftables vde-switch vde-wirefilter etcd-server etcd-client man-db zsh fish faketime jq openssh-client
   # scripts/package, and what tries its results.
   "${PACKAGE_PACKAGES[@]}" logrotate qemu-user-static
   # promtool, which checks the metrics, and a browser, which looks at the page.

@@ -45,8 +45,8 @@ test("the manual's commands replace a client certificate that etcd no longer acc
   await inMount(cluster.addr, credentials, "echo kept > f");
   const file = JSON.parse(readFileSync(cluster.file, "utf8"));
   const directory = dirname(cluster.file);
-  writeFileSync(join(directory, "c.pem"), file.etcd.cert);
-  writeFileSync(join(directory, "k.pem"), file.etcd.key);
+  writeFileSync(join(directory, "etcd.pem"), file.etcd.cert);
+  writeFileSync(join(directory, "etcd.key"), file.etcd.key);
   const { cert, key } = await issueNode(await makeCa("other"), "other", "client", [], 1);
   writeFileSync(cluster.file, JSON.stringify({ ...file, etcd: { ...file.etcd, cert, key } }));
   expect(await cluster.status()).toBeNull();

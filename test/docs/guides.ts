@@ -4,6 +4,8 @@ import type { Guide } from "./run-guide.ts";
 /** The pages whose commands another test runs. */
 export const OWN_TESTS: Readonly<Record<string, string>> = {
   "docs/start/TUTORIAL.md": "test/docs/tutorial.test.ts",
+  "docs/operate/FIRST-CLUSTER.md": "test/packaging/first-cluster.long.test.ts",
+  "docs/operate/SLURM-SETUP.md": "test/slurm/setup.test.ts",
   "docs/use/KUBERNETES.md": "test/kubernetes/kubernetes.long.test.ts",
   "docs/use/SLURM.md": "test/slurm/slurm.test.ts",
   "docs/reference/CONFIGURATION.md": "test/commands/configuration.test.ts",
@@ -29,7 +31,11 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     },
   },
   "docs/start/INSTALL.md": {
-    commands: { "npm ": { runBy: "test/packaging/npm-install.long.test.ts" }, "completion bash": { check: "complete -p kiseki" } },
+    commands: {
+      "apt install": { runBy: "test/packaging/first-cluster.long.test.ts" },
+      "npm ": { runBy: "test/packaging/npm-install.long.test.ts" },
+      "completion bash": { check: "complete -p kiseki" },
+    },
   },
   "docs/use/CACHE.md": {
     commands: {
@@ -84,30 +90,18 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   },
   "docs/operate/CLUSTER.md": {
     instructions: {
-      "Three members of etcd": "start_etcd",
-      "a shared directory, here `/srv/chunks`": "mkdir /srv/chunks",
-      "Start `b` on `n2` and `c` on `n3`": "start_other_nodes cluster.json",
       "Stop the drained node": "stop_node",
-      "etcd and a chunk store as above": "start_etcd && mkdir /srv/chunks",
+      "and a chunk store, here": "start_etcd && mkdir /srv/chunks",
       "Stop the node, or": "stop_node",
       "start the other nodes and remount all clients":
         "start_other_nodes cluster.json && kiseki umount /mnt/data && kiseki mount /mnt/data --data-addr n1:9100 && cat /mnt/data/train/* | wc",
     },
-    commands: { "cluster status": REPEATED, "serve --verify": REPEATED, "kiseki mount": { check: "touch /mnt/data" } },
-    longFrom: "etcd and a chunk store as above",
+    commands: { "cluster status": REPEATED, "serve --verify": REPEATED, "new.json": { runBy: "test/cluster/upkeep.test.ts" } },
+    longFrom: "and a chunk store, here",
   },
   "docs/operate/FABRICS.md": {
     instructions: { "Stop its node": "stop_node" },
     commands: { "kiseki mount": { check: "kiseki cache stats /mnt/data | grep 'fabric net'" } },
-  },
-  "docs/operate/FIRST-CLUSTER.md": {
-    instructions: { "You need an empty bucket": "start_s3" },
-    commands: {
-      "endpoint health": REPEATED,
-      "kiseki flush": { check: "rclone ls s3:kiseki/site | grep -E '[0-9a-f]{64}$'" },
-      "cluster status": REPEATED,
-    },
-    longFrom: "You need an empty bucket",
   },
   "docs/operate/KEYS.md": {
     instructions: {

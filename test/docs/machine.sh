@@ -85,19 +85,19 @@ start_other_nodes() {
     serve kiseki serve --cluster "$1" --node-id c --data-dir /srv/c --listen n3:9100
 }
 
-# Members on e1, e2 and e3, with the CA ca.pem. They and their clients use c.pem and k.pem.
+# Members on n1, n2 and n3, with the CA etcd-ca.pem. They and their clients use etcd.pem and etcd.key.
 start_etcd() {
-  local member peers=e1=http://127.0.0.11:2380,e2=http://127.0.0.12:2380,e3=http://127.0.0.13:2380
+  local member peers=n1=http://127.0.0.11:2380,n2=http://127.0.0.12:2380,n3=http://127.0.0.13:2380
   local certificate=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes)
-  "${certificate[@]}" -subj /CN=ca -keyout ca.key -out ca.pem || return
-  "${certificate[@]}" -subj /CN=etcd -keyout k.pem -out c.pem -CA ca.pem -CAkey ca.key -addext subjectAltName=DNS:e1,DNS:e2,DNS:e3 || return
+  "${certificate[@]}" -subj /CN=ca -keyout etcd-ca.key -out etcd-ca.pem || return
+  "${certificate[@]}" -subj /CN=etcd -keyout etcd.key -out etcd.pem -CA etcd-ca.pem -CAkey etcd-ca.key -addext subjectAltName=DNS:n1,DNS:n2,DNS:n3 || return
   for member in 1 2 3; do
-    etcd --name e$member --data-dir /srv/etcd$member --initial-cluster $peers \
+    etcd --name n$member --data-dir /srv/etcd$member --initial-cluster $peers \
       --{listen,initial-advertise}-peer-urls=http://127.0.0.1$member:2380 \
-      --listen-client-urls https://127.0.0.1$member:2379 --advertise-client-urls https://e$member:2379 \
-      --cert-file c.pem --key-file k.pem --trusted-ca-file ca.pem --client-cert-auth &>/run/etcd$member.log &
+      --listen-client-urls https://127.0.0.1$member:2379 --advertise-client-urls https://n$member:2379 \
+      --cert-file etcd.pem --key-file etcd.key --trusted-ca-file etcd-ca.pem --client-cert-auth &>/run/etcd$member.log &
   done
-  repeat etcdctl --endpoints https://e1:2379,https://e2:2379,https://e3:2379 --cacert ca.pem --cert c.pem --key k.pem endpoint health
+  repeat etcdctl --endpoints https://n1:2379,https://n2:2379,https://n3:2379 --cacert etcd-ca.pem --cert etcd.pem --key etcd.key endpoint health
 }
 
 # Replaces the example cluster's etcd, which is a job of this shell.

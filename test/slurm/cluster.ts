@@ -1,5 +1,5 @@
 // @needs slurmctld
-/** A real Slurm cluster (boot.sh), configured with the lines that docs/use/SLURM.md gives. */
+/** A real Slurm cluster (boot.sh), configured with the lines that docs/operate/SLURM-SETUP.md gives. */
 import { copyFileSync, cpSync, existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanEnvironment, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
@@ -25,6 +25,12 @@ export const DOCUMENTED = BLOCKS.filter(({ language }) => language !== "console"
 
 export const SCRIPTS = "/usr/share/kiseki/slurm";
 export const CONF = "/etc/kiseki/slurm.conf";
+/** The recipe's lines for Slurm's slurm.conf. */
+export const SITE_CONF = /^```ini\n(.*?)^```$/ms.exec(readFileSync(join(REPO, "docs/operate/SLURM-SETUP.md"), "utf8"))?.[1] ?? "";
+export const INSTALL = `install -D -m 600 ${SCRIPTS}/kiseki.conf ${CONF}\n`;
+export const INSTALL_ISSUER = `install -D -m 600 ${SCRIPTS}/grants.conf /etc/kiseki/grants.conf\n`;
+/** A grant command that runs grant.sh as sshd would for the key of compute1. */
+export const TO_ISSUER = `#!/bin/sh\nSSH_ORIGINAL_COMMAND="$*" exec ${SCRIPTS}/grant.sh compute1\n`;
 export const CONNECTION = "KISEKI_DATA_ADDR=node1:9100 KISEKI_TENANT=acme";
 
 export interface JobResult {

@@ -1,11 +1,11 @@
 /** contrib/slurm on two nodes of a real Slurm with job_container/tmpfs and PrivateData=jobs, and with grants that end during a job. */
 import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { cleanUp } from "../support/harness.ts";
-import { CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
+import { CONF, CONNECTION, SITE_CONF as RECOMMENDED_CONF, SCRIPTS, SlurmCluster } from "./cluster.ts";
 
 setDefaultTimeout(400_000);
 
-const SITE_CONF = `${DOCUMENTED.find((code) => code.startsWith("Prolog="))?.replace("PrologFlags=Alloc", "PrologFlags=Alloc,Contain")}
+const SITE_CONF = `${RECOMMENDED_CONF.replace("PrologFlags=Alloc", "PrologFlags=Alloc,Contain")}
 JobContainerType=job_container/tmpfs
 PrivateData=jobs
 NodeName=compute2 CPUs=8 Port=6819

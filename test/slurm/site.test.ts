@@ -12,9 +12,8 @@ import { cleanUp } from "../support/harness.ts";
 import { sampleOf } from "../support/monitoring/metrics.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { isOfSlowMachine } from "../support/warnings/kinds.ts";
-import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SlurmCluster } from "./cluster.ts";
+import { BLOCKS, CONF, CONNECTION, INSTALL, INSTALL_ISSUER, SITE_CONF, SlurmCluster, TO_ISSUER } from "./cluster.ts";
 
-const documented = (start: string): string => DOCUMENTED.find((code) => code.startsWith(start)) ?? "";
 const script = (name: string): string => BLOCKS.find((block) => block.name === name)?.code ?? "";
 
 const NODES = [1, 2, 3];
@@ -64,18 +63,17 @@ async function startStorage(): Promise<void> {
 
 /** Installs the shipped settings, and changes only the site's names and the way to the issuer, for which this machine has no sshd. */
 async function configureSlurm(): Promise<void> {
-  const forced = /command="(.*?)"/.exec(documented("restrict"))?.[1] ?? "";
-  await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", `#!/bin/sh\nSSH_ORIGINAL_COMMAND="$*" exec ${forced}\n`);
-  await slurm.ok(`${DOCUMENTED.filter((code) => code.startsWith("install -D")).join("")}
+  await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", TO_ISSUER);
+  await slurm.ok(`${INSTALL}${INSTALL_ISSUER}
     sed -i 's/storage1:9100,storage2:9100/node1:9100/; s/^KISEKI_TENANT=physics/KISEKI_TENANT=acme/' ${CONF} /etc/kiseki/grants.conf
     echo KISEKI_SLURM_GRANT_COMMAND=to-issuer >> ${CONF}
-    ${documented("echo KISEKI_STAGE_SHARED")}`);
+    echo KISEKI_STAGE_SHARED=yes >> ${CONF}`);
   // Two cores would give a mount one worker and three readers.
   await slurm.ok("cat > /etc/kiseki/config.toml", "transfer_workers = 2\nreader_threads = 4\n");
 }
 
 beforeAll(async () => {
-  [s3, slurm] = await Promise.all([TestS3.start(), SlurmCluster.start(documented("Prolog="), { hasStorageNode: false })]);
+  [s3, slurm] = await Promise.all([TestS3.start(), SlurmCluster.start(SITE_CONF, { hasStorageNode: false })]);
   await startStorage();
   await configureSlurm();
   await asAdministrator(`ca='--ca /run/site/node1/pki'

@@ -6,10 +6,9 @@ import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { cleanUp, run } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
-import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
+import { BLOCKS, CONF, CONNECTION, DOCUMENTED, INSTALL, INSTALL_ISSUER, SCRIPTS, SITE_CONF, SlurmCluster, TO_ISSUER } from "./cluster.ts";
 
-const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", TRAINING_JOB = "", , MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
-const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", MAP_ACCOUNTS = "", MAP_GRANTS = "", ...UNTESTED] = LATER;
+const [, JOB = "", SRUN_JOB = "", TRAINING_JOB = "", MOUNTED_JOB = "", MAP_ACCOUNTS = "", MAP_GRANTS = "", ...UNTESTED] = DOCUMENTED;
 const SUBMIT_STAGED = "sbatch --comment kiseki:/train,/models/base job.sh";
 const SUBMIT_MOUNTED = "sbatch --comment 'kiseki-mount kiseki:/train' mounted.sh";
 
@@ -88,12 +87,13 @@ afterEach(async () => {
   expect(await slurm.nodeStates()).toEqual(["IDLE"]);
 });
 
-// The first test, because the page names its jobs' ids. Slurm has had the page's slurm.conf since its start, and GRANT-4 uses the SSH key.
+// The first test, because the page names its jobs' ids.
 test("the guide runs from top to bottom, and prints what it shows", async () => {
-  await slurm.ok(`rm ${CONF}; install -d -o jobuser ~jobuser/guide`);
+  const giveUser = "install -o jobuser -m 600 /dev/stdin ~jobuser/.config/kiseki/acme.json";
+  await slurm.ok(`install -d -o jobuser ~jobuser/guide; export ${CONNECTION}; kiseki snapshot create kiseki://default january
+    kiseki tenant grant acme --ca /run/storage/pki --namespace default --expires 1h --out - | ${giveUser}`);
   for (const { name, text, language, code } of BLOCKS) {
     if (code.startsWith("#!")) await slurm.ok(`install -m 755 /dev/stdin ~jobuser/guide/${name}`, code);
-    else if (code === INSTALL) await configure();
     else if (language === "sh") await slurm.ok(code);
     for (const { command, output } of stepsOf(text)) {
       const printed = await slurm.asUser(`cd guide; ${command} 2>&1`);
@@ -101,6 +101,7 @@ test("the guide runs from top to bottom, and prints what it shows", async () => 
       if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
     }
   }
+  await slurm.ok(`${giveUser} < /etc/kiseki/acme.json`);
   expect(await slurm.ok("cat /mnt/observer/result-{,1,2,3,5} | uniq")).toBe("3000000");
 });
 
@@ -377,8 +378,7 @@ test("[HOST-3] a job's comment is treated only as a name, whatever it contains",
 });
 
 test("[GRANT-4] a user without credentials runs jobs with grants, which end with them; a node gets none for another's job", async () => {
-  const forced = /command="(.*?)"/.exec(AUTHORIZED_KEY)?.[1] ?? "";
-  await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", `#!/bin/sh\nSSH_ORIGINAL_COMMAND="$*" exec ${forced}\n`);
+  await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", TO_ISSUER);
   const rules = `${CONNECTION}\nnamespaces_of_job() { [ "$1" != jobuser ] || echo default; }\n`;
   await slurm.ok("kiseki tenant issuer acme --ca /run/storage/pki --credentials /etc/kiseki/acme.json --out /etc/kiseki/issuer.json");
   await slurm.ok(`${INSTALL_ISSUER}\ncat >> /etc/kiseki/grants.conf; rm -r ~jobuser/.config/kiseki`, rules);
