@@ -91,7 +91,7 @@ afterEach(async () => {
 test("the guide runs from top to bottom, and prints what it shows", async () => {
   const giveUser = "install -o jobuser -m 600 /dev/stdin ~jobuser/.config/kiseki/acme.json";
   await slurm.ok(`install -d -o jobuser ~jobuser/guide; export ${CONNECTION}; kiseki snapshot create kiseki://default january
-    kiseki tenant grant acme --ca /run/storage/pki --namespace default --expires 1h --out - | ${giveUser}`);
+    kiseki tenant grant acme --ca /run/storage/pki --namespace default --expires 1h --label guide --out - | ${giveUser}`);
   for (const { name, text, language, code } of BLOCKS) {
     if (code.startsWith("#!")) await slurm.ok(`install -m 755 /dev/stdin ~jobuser/guide/${name}`, code);
     else if (language === "sh") await slurm.ok(code);
@@ -101,7 +101,7 @@ test("the guide runs from top to bottom, and prints what it shows", async () => 
       if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
     }
   }
-  await slurm.ok(`${giveUser} < /etc/kiseki/acme.json`);
+  await slurm.ok(`${giveUser} < /etc/kiseki/acme.json; kiseki tenant revoke acme --ca /run/storage/pki --label guide`);
   expect(await slurm.ok("cat /mnt/observer/result-{,1,2,3,5} | uniq")).toBe("3000000");
 });
 
@@ -397,7 +397,9 @@ test("[GRANT-4] a user without credentials runs jobs with grants, which end with
     expect(await checkpointOf(job)).toBe("saved;");
   }
   await expect(slurm.asUser(useKept)).rejects.toThrow("revoked");
-  const listed = (await slurm.ok("kiseki tenant grants acme --ca /run/storage/pki --json")).split("\n").map((line) => JSON.parse(line));
+  const listed = (await slurm.ok("kiseki tenant grants acme --ca /run/storage/pki --json | grep -v guide"))
+    .split("\n")
+    .map((line) => JSON.parse(line));
   expect(listed.map(({ label, revoked, issuer }) => [label, revoked, issuer !== null]).sort()).toEqual(
     jobs.map((job) => [`jobuser@compute1:job-${job}`, true, true]).sort(),
   );
