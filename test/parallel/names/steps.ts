@@ -186,7 +186,7 @@ export class Steps {
       ...this.#changes(`${inode}`, (tree) => new Edit(tree).set(inode, field, this.#call.value)),
       // SHARE-17: a change of a removed directory stays on its mount, so it tells other mounts nothing about the removal.
       ...(this.#hasOtherMounts && isDirectory(inode) && this.#call.error === undefined
-        ? [facts(`removed ${inode}`, [(view) => view.isRemoved(inode)])]
+        ? [facts(`removed ${inode}`, [(view) => view.wasCreated(inode) && view.isRemoved(inode)])]
         : []),
       // TRASH-3: the call has no effect on an entry of the trash.
       ...(this.#hasTrash ? this.#changes(`trashed ${inode}`, (tree) => tree.isRemoved(inode) && new Edit(tree)) : []),
