@@ -164,6 +164,19 @@ test("[KEPT-5] the files behind symbolic and hard links count towards a dataset'
   expect(pools.map(existsSync)).toEqual([false, true]);
 });
 
+test("[KEPT-5] a dataset that cannot fit because of the rows of its tiny files deletes no pool", async () => {
+  const tree = tempDirectory("tiny-");
+  await runOk("bash", ["-ec", "head -c 800000 /dev/urandom | split -a 3 -b 100"], { cwd: tree });
+  await site.admin("sync", tree, "kiseki://default/tiny");
+  await site.admin("snapshot", "create", "kiseki://default", "tiny");
+  const shared = sharedPath();
+  const pool = await site.keep(shared, "a");
+  const keep = (limit: string) => site.tryKeep(shared, "kiseki://default@tiny/tiny", "--cache-dir-max", limit);
+  expect(await keep("15M")).toMatchObject({ status: 1, stderr: expect.stringContaining("CacheCapacityExceeded") });
+  expect(existsSync(pool)).toBe(true);
+  expect([(await keep("26M")).status, existsSync(pool)]).toEqual([0, false]);
+});
+
 test("[STAGE-12] of three jobs with small files on a disk for one, one completes", async () => {
   const disk = await smallDisk("96M");
   const job = (n: number) =>

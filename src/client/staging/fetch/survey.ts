@@ -13,8 +13,9 @@ import type { Canonical } from "../canonical/canonical.ts";
 import { LinkResolver, type MountedTree, typeOf } from "./links.ts";
 import { DIRECTORIES_AT_ONCE, FILES_AT_ONCE, PAGE_ENTRIES, type Top } from "./walk.ts";
 
-/** The least that the rows of one file take in a manifest. */
-const ROWS_BYTES = 512;
+/** Nine tenths of what the rows of an empty file take in a manifest, and of what those of its content add. */
+const ROWS_BYTES = 900;
+const CONTENT_ROWS_BYTES = 200;
 /** The files that are counted through symbolic or hard links. Each takes about 32 bytes of memory, and further ones are left out. */
 const LINKED_MAX = 2_000_000;
 
@@ -48,7 +49,8 @@ export async function surveyBytes(top: Top, { canonical, mounted, signal, mayHav
       if (linked.size === LINKED_MAX) return;
       linked.add(ino);
     }
-    bytes += ROWS_BYTES + (allocated > INLINE_FILE_MAX_BYTES && mayHaveChunks(ino) ? 0 : allocated);
+    bytes += ROWS_BYTES + (allocated > 0 ? CONTENT_ROWS_BYTES : 0);
+    if (allocated <= INLINE_FILE_MAX_BYTES || !mayHaveChunks(ino)) bytes += allocated;
   };
   const follow = async (dir: FileRef, link: string): Promise<void> => {
     const resolved = await resolver.resolve(dir.number, link);
