@@ -129,3 +129,11 @@ describe("the checker of names", () => {
     ]);
   });
 });
+
+test("[TRASH-10] the checker accepts a link in the trash only after a link that has raced with another mount's removal", () => {
+  const verdicts = ["2-3", "5-6"].map((times) => {
+    const history = historyOf(["1-4 link p/x q/x -> ok", `${times} unlink p/x -> ok`, "7-8 stat q/x -> mode=4 links=2"], true);
+    return checkOrder({ ...history, calls: history.calls.map((call, mount) => ({ ...call, mount })) }).is;
+  });
+  expect(verdicts).toEqual(["ordered", "violation"]);
+});

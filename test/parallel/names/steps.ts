@@ -49,6 +49,8 @@ export class Steps {
   readonly #hasTrash: boolean;
   readonly #allowsOldPlaces: boolean;
   readonly #hasOtherMounts: boolean;
+  /** TRASH-10: before this call has ended, one mount has linked a file while another removed a name. */
+  readonly #followsLinkRace: boolean;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -60,7 +62,12 @@ export class Steps {
     this.#hasTrash = hasTrash;
     this.#allowsOldPlaces = allowsOldPlaces;
     this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
-    this.#beside = calls.filter((other) => other !== call && other.beginMs <= call.endMs && other.endMs >= call.beginMs);
+    this.#beside = calls.filter((other) => other !== call && overlap(other, call));
+    const earlier = hasTrash ? calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined) : [];
+    const removals = earlier.filter(({ kind }) => kind === "unlink" || kind === "rename");
+    this.#followsLinkRace = earlier.some(
+      (link) => link.kind === "link" && removals.some((other) => other.mount !== link.mount && overlap(other, link)),
+    );
   }
 
   first(): Step[] {
@@ -155,7 +162,7 @@ export class Steps {
       this.#hasTrash &&
       !seen.isDirectory &&
       seen.links === view.field(inode, "links") + 1 &&
-      (view.isRemoved(inode) || (seen.links === 2 && this.#beside.some(({ kind }) => kind === "rename")));
+      (view.isRemoved(inode) || this.#followsLinkRace || (seen.links === 2 && this.#beside.some(({ kind }) => kind === "rename")));
     // SHARE-17: the node keeps nothing of a removed directory, so a mount shows the attributes that it saw last.
     const isRemovedDirectory = this.#hasOtherMounts && seen.isDirectory && seen.links === 0;
     const all = (isRemovedDirectory ? (["links"] as const) : (["mode", "mtime", "links"] as const)).map(
@@ -270,6 +277,10 @@ export class Steps {
       ...this.#lookUp(`target ${key}`, target, refusesTarget),
     ];
   }
+}
+
+function overlap(one: Call, other: Call): boolean {
+  return one.beginMs <= other.endMs && one.endMs >= other.beginMs;
 }
 
 function isFree(tree: Tree, { directory, name }: Entry): boolean {
