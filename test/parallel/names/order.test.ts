@@ -137,3 +137,21 @@ test("[TRASH-10] the checker accepts a link in the trash only after a link that 
   });
   expect(verdicts).toEqual(["ordered", "violation"]);
 });
+
+test.each([
+  [
+    "a stat that misses a change of a directory that is being removed",
+    ["1-9 rmdir q -> ok", "2-3 chmod <q> 9 -> ok", "4-5 stat <q> -> directory mode=2 links=2"],
+  ],
+  [
+    "a change of the directory that is replacing another",
+    ["1-4 rename p/r q -> ok", "3-6 chmod q 9 -> ok", "7-8 stat q -> directory mode=9 links=2"],
+  ],
+  [
+    "a change of a directory that is being created",
+    ["1-4 mkdir z 8 -> ok", "2-5 chmod z 9 -> ok", "6-7 stat z -> directory mode=9 links=2"],
+  ],
+])("on several mounts, the checker accepts %s", (_what, lines) => {
+  const history = historyOf(lines);
+  expect(checkOrder({ ...history, calls: history.calls.map((call, mount) => ({ ...call, mount })) }).is).toBe("ordered");
+});

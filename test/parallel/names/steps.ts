@@ -189,14 +189,11 @@ export class Steps {
   }
 
   #set(inode: Inode, field: "mode" | "mtime"): Step[] {
+    // The call has no effect on an entry of the trash (TRASH-3), and a change of a removed directory stays on its mount (SHARE-17).
+    const mayBeUnseen = this.#hasTrash || (this.#hasOtherMounts && isDirectory(inode));
     return [
       ...this.#changes(`${inode}`, (tree) => new Edit(tree).set(inode, field, this.#call.value)),
-      // SHARE-17: a change of a removed directory stays on its mount, so it tells other mounts nothing about the removal.
-      ...(this.#hasOtherMounts && isDirectory(inode) && this.#call.error === undefined
-        ? [facts(`removed ${inode}`, [(view) => view.wasCreated(inode) && view.isRemoved(inode)])]
-        : []),
-      // TRASH-3: the call has no effect on an entry of the trash.
-      ...(this.#hasTrash ? this.#changes(`trashed ${inode}`, (tree) => tree.isRemoved(inode) && new Edit(tree)) : []),
+      ...(mayBeUnseen ? this.#changes(`removed ${inode}`, (tree) => tree.isRemoved(inode) && new Edit(tree)) : []),
     ];
   }
 

@@ -80,10 +80,6 @@ export class Tree {
     return [...this.#items.keys()].filter((item) => item.startsWith(prefix)).map((item) => item.slice(prefix.length));
   }
 
-  wasCreated(inode: Inode): boolean {
-    return this.#items.has(`${inode} links`);
-  }
-
   isRemoved(inode: Inode): boolean {
     return this.field(inode, "links") === 0;
   }
