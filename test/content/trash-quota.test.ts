@@ -39,8 +39,17 @@ test("[TRASH-5] a user at the quota sees the bytes of the trash, and frees them"
   expect((await as("kiseki quota .")).match(/(?<=in the trash +)\S+ MiB/g)).toEqual(["8.0 MiB", "8.0 MiB"]);
   await as("rm new; kiseki trash empty");
   expect(JSON.parse(await as("kiseki quota . --json")).trash.bytes).toBe(0);
-  expect((await as("kiseki quota .")).match(/in the trash/g)).toHaveLength(1);
+  expect((await as("kiseki quota .")).match(/(?<=in the trash +)\S+ B/g)).toEqual(["0 B", "0 B"]);
   await as(write);
+});
+
+test("a list of several namespaces omits their rows of 0 B", async () => {
+  const connection = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
+  for (const name of ["one", "two"])
+    await runOk(KISEKI, ["namespace", "create", name, "--bytes", "1M", "--ca", join(node.dataDir, "pki"), ...connection]);
+  const table = await runOk(KISEKI, ["quota", ...connection]);
+  expect(table).toMatch(/^one: bytes .*\none: files/m);
+  expect(table.match(/in snapshots/g)).toHaveLength(1);
 });
 
 test("[TRASH-1, TRASH-9] a tree is deleted and restored, also in parts, without a free inode", async () => {

@@ -47,8 +47,8 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
   ];
   const partRows = (where: string, kept: Quota["snapshots"]): Row[] =>
     kept === undefined ? [] : [[`  ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
-  // A tenant can have a namespace for each user, so their rows of 0 B are omitted.
-  const usedPartRows: typeof partRows = (where, kept) => (kept?.bytes === 0 ? [] : partRows(where, kept));
+  // A tenant can have a namespace for each user, so a list of several omits their rows of 0 B.
+  const usedPartRows: typeof partRows = (where, kept) => (perNamespace.length > 1 && kept?.bytes === 0 ? [] : partRows(where, kept));
   const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
