@@ -55,9 +55,9 @@ test("the timer makes a boot scrub before it empties /tmp", async () => {
   expect(command("kiseki-cache-scrub-boot.service", "Before", "", {})).toContain("systemd-tmpfiles-setup.service");
 });
 
-/** The last command line of a setting, as systemd runs it: without a shell. */
-function command(unit: string, setting: string, instance: string, variables: Record<string, string>): string[] {
-  const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(-1)?.[1] ?? "";
+/** A command line of a setting, by default its last, as systemd runs it: without a shell. */
+function command(unit: string, setting: string, instance: string, variables: Record<string, string>, index = -1): string[] {
+  const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(index)?.[1] ?? "";
   return line.split(" ").map((word) =>
     word
       .replace("%f", instance)
@@ -90,6 +90,10 @@ test("the commands of kiseki@.service mount, replace the mount process, and unmo
   const after = readFileSync(pidFile, "utf8");
   expect(after).not.toBe(before);
   expect(findRuntimeEntry(path)?.keeper?.pid).toBe(Number(after));
+  // The flush reports a lost change only once, so systemd must not ignore its status.
+  expect(readFileSync(join(units, "kiseki@.service"), "utf8")).not.toMatch(/^ExecStop=-/m);
+  const [timeout = "", ...flush] = command("kiseki@.service", "ExecStop", path, env, 0);
+  await runOk(timeout, flush, { env });
   for (const setting of ["ExecStop", "ExecStopPost"]) {
     const [program = "", ...rest] = command("kiseki@.service", setting, path, env);
     const { status } = await run(program, rest, { env });
