@@ -52,6 +52,9 @@ tenant=
 # The user writes the comment: it is split into words, and nothing in it is expanded.
 IFS=$' \t\r\n' read -r -d '' -a words < <(printf '%s\0' "${SLURM_JOB_COMMENT:-}")
 # A mistyped snapshot or namespace would give the job other data, so it fails the job. Any other unknown word may be the user's own note.
+# These patterns allow letters that are missing, doubled or swapped, but no other word, such as kiseki-snakemake.
+LIKE_KISEKI='(^|[^/[:alnum:]])(kis[a-z]*|k[kisecy]{4,6})[^/[:alnum:]]*'
+LIKE_CHOICE='(sn|snap[a-z]*|s[napshot]{5,9}|ns|names[a-z]*|n[namespc]{4,10})($|[:=])'
 mistyped=
 unknown=
 for word in "${words[@]}"; do
@@ -64,9 +67,9 @@ for word in "${words[@]}"; do
     kiseki-results) mounts=yes results=yes ;;
     kiseki-results:*) mounts=yes results=yes results_namespace=${word#kiseki-results:} ;;
     *)
-      if [[ ${word,,} =~ (^|[^/[:alnum:]])kis[a-z]*[-_.:]*(sn[a-z]*|names[a-z]*)($|[:=]) ]]; then
+      if [[ ${word,,} =~ $LIKE_KISEKI$LIKE_CHOICE ]]; then
         mistyped=$word
-      elif [[ ${word,,} =~ ^[^/[:alnum:]]*kiseki[-_:=/] ]]; then
+      elif [[ ${word,,} =~ ^[^/[:alnum:]]*kiseki[-_:=/] || (${word,,} =~ ^-*(snapshot|namespace)[:=] && ${SLURM_JOB_COMMENT,,} = *kiseki*) ]]; then
         unknown=$word
       fi
       ;;

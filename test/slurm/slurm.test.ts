@@ -265,10 +265,15 @@ test("a mistyped snapshot or namespace fails the job, another unknown word warns
     "Kiseki_Snapshot:v1",
     "--kiseki-snap=v1",
     "kisek-snapshot:v1",
+    "kseki-snapshot:v1",
+    "kiseki-sanpshot:v1",
   ];
   for (const word of [...snapshots, "kiseki-namespace=x", "kiseki:/train,kiseki-snapshot:v1"])
     expect(await taskAfter(`kiseki:/train ${word} v1`)).toEqual([1, word]);
-  for (const word of ["kiseki=/train", "kiseki-mnt", "kiseki-sanpshot:v1"]) expect(await taskAfter(word)).toEqual([0, word]);
+  for (const word of ["kiseki=/train", "kiseki-mnt", "kiseki-snakemake"]) expect(await taskAfter(word)).toEqual([0, word]);
+  expect(await taskAfter("kiseki\u2013snapshot:v1")).toEqual([1, expect.stringMatching(/^kiseki.+snapshot:v1$/)]);
+  expect(await taskAfter("kiseki snapshot:v1")).toEqual([0, "snapshot:v1"]);
+  expect(await taskAfter("snapshot:3 of kisumu-snp")).toEqual([0, undefined]);
   expect(await taskAfter("kiseki:/missing kiseki-mnt")).toEqual([0, "kiseki-mnt"]);
   expect(await taskAfter("kiseki test of /data/kiseki-snapshots")).toEqual([0, undefined]);
 });
