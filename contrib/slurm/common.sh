@@ -25,10 +25,13 @@ fi
 choose() {
   local value=${!1:-$4}
   case ${value,,} in
-    "$2" | no | false | off | 0) value=$2 ;;
-    "$3" | yes | true | on | 1) value=$3 ;;
-    "$4") value=$4 ;;
-    *) say "$CONF: $1=$value: expected $5; using $4" && value=$4 ;;
+    no | false | off | 0) value=$2 ;;
+    true | on | 1) value=yes ;;
+  esac
+  # A yes does not choose between request and always.
+  case ${value,,} in
+    "$2" | "$3" | "$4") value=${value,,} ;;
+    *) say "$CONF: $1=${!1}: expected $5; using $4" && value=$4 ;;
   esac
   printf -v "$1" %s "$value"
 }

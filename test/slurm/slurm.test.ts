@@ -288,6 +288,10 @@ test("settings take kiseki's words for yes and no in any case, also between bare
   expect(await read(all("true", "ON", "Never"))).toMatchObject({ stdout: "yes yes never\n", stderr: "" });
   expect(await read(all("1", "False", "off"))).toMatchObject({ stdout: "yes no never\n", stderr: "" });
   expect(await read(all("Yes", "", "ALWAYS"))).toMatchObject({ stdout: "yes no always\n", stderr: "" });
+  expect(await read(all("no", "no", "true"))).toMatchObject({
+    stdout: "no no request\n",
+    stderr: `kiseki: ${CONF}: KISEKI_SLURM_MOUNT=true: expected request, always or never; using request\n`,
+  });
   expect(await read(all("ye", "no", "Request"))).toMatchObject({
     stdout: "no no request\n",
     stderr: `kiseki: ${CONF}: KISEKI_STAGE_REQUIRED=ye: expected yes or no; using no\n`,
