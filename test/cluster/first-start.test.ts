@@ -124,7 +124,7 @@ test("[CLUSTER-22] a data directory keeps its CA once it has joined, or has issu
     expect(await serveOnce(dataDir, as(second, "a"))).toMatchObject(refused("has the keys of another cluster"));
 });
 
-test("[CLUSTER-21] init, status and a new node refuse separate etcds, even with equal ids; one member under two names is accepted", async () => {
+test("[CLUSTER-21] init, status, import, recover and a new node refuse separate etcds, even with equal ids; one member under two names is accepted", async () => {
   const machine = await Machine.start();
   const [one, two] = ["http://n1:2379", "http://n2:2379"];
   // Both advertise etcd's default peer URL, from which it derives its ids.
@@ -140,7 +140,10 @@ test("[CLUSTER-21] init, status and a new node refuse separate etcds, even with 
 
   await machine.run(start(2));
   const serve = "kiseki serve --cluster early.json --data-dir /srv/a --listen n1:9100";
-  for (const command of [initWith(`${one},${two}`, "late.json"), "kiseki cluster status --cluster early.json", serve])
+  const fill = ["import", "recover --from-store --out late.json"].map(
+    (verb) => `kiseki cluster ${verb} --cluster early.json --data-dir /srv/a --node-id a`,
+  );
+  for (const command of [initWith(`${one},${two}`, "late.json"), "kiseki cluster status --cluster early.json", serve, ...fill])
     expect(await machine.run(command, 1)).toContain(`kiseki: ${one}, ${two} belong to separate etcds`);
   await machine.run("test ! -e late.json -a ! -e /srv/a/pki");
 });

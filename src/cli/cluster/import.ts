@@ -11,6 +11,7 @@ import { chunksOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { requireOneEtcd } from "./check-etcd.ts";
 import type { ClusterImportOptions } from "./options.ts";
 
 /** @throws CommandError */
@@ -30,6 +31,7 @@ export async function clusterImport(options: ClusterImportOptions): Promise<void
   const dataDir = resolve(options.dataDir);
   const chunks = chunksOf(options, file.access);
   const oldStore = readPlace(new DataDirectory(dataDir).chunksPlace);
+  await requireOneEtcd(file);
   process.umask(0o077);
   const stop = untilStopped();
   using line = new ProgressLine("import", json === true);

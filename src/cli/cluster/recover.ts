@@ -12,6 +12,7 @@ import { nameOfOut, reportOut, STANDARD_OUTPUT, writeOut } from "../shared/outpu
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanCount } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
+import { requireOneEtcd } from "./check-etcd.ts";
 import { checkNodeId } from "./import.ts";
 import type { ClusterRecoverOptions } from "./options.ts";
 
@@ -24,6 +25,7 @@ export async function clusterRecover(options: ClusterRecoverOptions): Promise<vo
     throw new CommandError(ExitStatus.failure, `${out}: already exists, and a cluster file is never overwritten; give another --out`);
   if (out !== STANDARD_OUTPUT) accessSync(dirname(resolve(out)), constants.W_OK);
   const before = fileOf(options);
+  await requireOneEtcd(before);
   process.umask(0o077);
   const stop = untilStopped();
   using line = new ProgressLine("recover", options.json === true);
