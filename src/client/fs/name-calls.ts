@@ -109,7 +109,9 @@ export class NameCalls {
     volume.reserved.requireMayName(caller, dir, name);
     for (let races = 0; races < CREATE_RACES_MAX; races++) {
       try {
-        return await this.#openNew(volume, flags, () => volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK)));
+        return await this.#openNew(volume, flags, () =>
+          volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK), { isOpened: true }),
+        );
       } catch (error) {
         if (!(error instanceof FsError && error.code === "EEXIST" && (flags & OpenFlag.O_EXCL) === 0)) throw error;
       }

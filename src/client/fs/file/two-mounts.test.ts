@@ -163,3 +163,27 @@ test("inline bytes keep their places when an overwrite splits them and an append
   await a.close(file);
   expect(await b.read("grown")).toBe(`${first.slice(0, 100)}new${first.slice(103)}${more}`);
 });
+
+test("[SHARE-4] a create opens its file although another mount deletes it before the response arrives", async () => {
+  const { shard } = a.volume.namespace;
+  // Mount B's lease keeps A from buffering the create.
+  await b.mkdir("overtaken");
+  const directory = await a.stat("overtaken");
+  await b.list("overtaken");
+  const commit = shard.commit.bind(shard);
+  const spy = spyOn(shard, "commit").mockImplementationOnce(async (change) => {
+    const result = await commit(change);
+    await b.chmod("overtaken/file", 0o600);
+    await b.unlink("overtaken/file");
+    await b.fs.syncAll();
+    return { ...result, leased: [] };
+  });
+  try {
+    const file = await a.open("overtaken/file");
+    await a.write(file, "still usable", 0);
+    expect([(await a.fs.getattr(file.ino)).nlink, await a.fs.lookup(directory.ino, "file")]).toEqual([0, null]);
+    await a.close(file);
+  } finally {
+    spy.mockRestore();
+  }
+});

@@ -16,6 +16,7 @@ type HoldCalls = Pick<NodeCalls, "call"> & { readonly terms: Terms | null };
 export interface HeldNamespace {
   readonly shard: ShardClient;
   readonly inodes: Iterable<Inode>;
+  readonly opening: ReadonlySet<number>;
   peek(number: number): Inode | undefined;
   fetch(number: number): Promise<Inode>;
   isStaged(inode: Inode): boolean;
@@ -74,7 +75,8 @@ export class FileHolds {
     const open = numbers.flatMap((number) => namespace.peek(number) ?? []).filter(isOpenFile);
     const added = open.filter((inode) => !this.#held.has(inode));
     for (const inode of added) this.#held.set(inode, null);
-    for (let at = 0; at < added.length; at += LEASE_INOS_MAX) await this.#hold(namespace, added.slice(at, at + LEASE_INOS_MAX));
+    const inos = [...added.map(({ number }) => number), ...numbers.filter((number) => namespace.opening.has(number))];
+    for (let at = 0; at < inos.length; at += LEASE_INOS_MAX) await this.#hold(namespace, inos.slice(at, at + LEASE_INOS_MAX));
   }
 
   /**
@@ -85,7 +87,7 @@ export class FileHolds {
     if (inode.isLeased || inode.isOrphan || !isOpenFile(inode) || !this.#canSend || namespace.isStaged(inode)) return null;
     const known = this.#held.get(inode);
     if (known !== undefined) return known;
-    const securing = this.#hold(namespace, [inode]).then(async () => {
+    const securing = this.#hold(namespace, [inode.number]).then(async () => {
       await namespace.fetch(inode.number);
       if (this.#held.get(inode) === securing) this.#held.set(inode, null);
     });
@@ -106,9 +108,9 @@ export class FileHolds {
     await this.#node.call("fileRelease", { ns: namespace.shard.name, inos: [inode.number] });
   }
 
-  async #hold({ shard }: HeldNamespace, inodes: readonly Inode[]): Promise<void> {
+  async #hold({ shard }: HeldNamespace, inos: number[]): Promise<void> {
     try {
-      await this.#node.call("fileHold", { ns: shard.name, inos: inodes.map(({ number }) => number) });
+      await this.#node.call("fileHold", { ns: shard.name, inos });
     } catch (error) {
       throw toFsError(error, "fileHold");
     }

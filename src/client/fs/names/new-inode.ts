@@ -17,6 +17,8 @@ const PERMISSIONS = 0o7777;
 const NO_XATTRS: ReadonlyMap<Name, Uint8Array> = new Map();
 
 export interface InodeDetails {
+  /** The caller opens the new file at once. */
+  readonly isOpened?: boolean;
   readonly rdev?: number;
   readonly target?: Name;
   /** The new inode gets this one's permissions, owner, extended attributes and times except ctime, and inherits nothing. */

@@ -85,7 +85,7 @@ export class Tree {
     requireMayAdd(dir);
     const old = spent && { ...spent, ...(await this.#entries.find(spent.dir, spent.name)) };
     if (old !== null && old.inode.nlink > 1) throw new FsError("EMLINK");
-    const { shard } = this.#namespace;
+    const { shard, opening } = this.#namespace;
     const number = await this.#namespace.nextNumber();
     const defaultAcl = mayHaveAcl(dir, DEFAULT_ACL) ? await loadAcl(this.#namespace, dir, DEFAULT_ACL) : null;
     const created = new NewInode(number, caller, dir, defaultAcl, mode, details);
@@ -103,7 +103,8 @@ export class Tree {
       request: caller.request ?? 0,
       isKnown: old === null && this.#entries.isKnown(dir, name, null),
     };
-    const result = await shard.commit(
+    if (details.isOpened === true) opening.add(number);
+    const committing = shard.commit(
       old === null
         ? change
         : {
@@ -114,6 +115,7 @@ export class Tree {
             bumps: [...change.bumps, bump(old.dir, 0, -1, created.time)],
           },
     );
+    const result = await committing.finally(() => opening.delete(number));
     if (!result.ok) {
       dir.directory.forgetName(name);
       if (result.failed.includes(numberIsFree)) throw created.rejectNumber(this.#namespace);
