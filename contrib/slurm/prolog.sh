@@ -54,7 +54,7 @@ IFS=$' \t\r\n' read -r -d '' -a words < <(printf '%s\0' "${SLURM_JOB_COMMENT:-}"
 # A mistyped snapshot or namespace would give the job other data, so it fails the job. Any other unknown word may be the user's own note.
 # These patterns allow letters that are missing, doubled or swapped, but no other word, such as kiseki-snakemake.
 LIKE_KISEKI='(^|[^/[:alnum:]])(kis[a-z]*|k[kisecy]{4,6})[^/[:alnum:]]*'
-LIKE_CHOICE='(sn|snap[a-z]*|s[napshot]{5,9}|ns|names[a-z]*|n[namespc]{4,10})($|[:=])'
+LIKE_CHOICE='((sn|snap[a-z]*|s[napshot]{5,9}|ns|names[a-z]*|n[namespc]{4,10})($|[:=])|(snapshot|namespace)[^[:alnum:]])'
 mistyped=
 unknown=
 for word in "${words[@]}"; do

@@ -267,6 +267,7 @@ test("a mistyped snapshot or namespace fails the job, another unknown word warns
     "kisek-snapshot:v1",
     "kseki-snapshot:v1",
     "kiseki-sanpshot:v1",
+    "kiseki-snapshot-v1",
   ];
   for (const word of [...snapshots, "kiseki-namespace=x", "kiseki:/train,kiseki-snapshot:v1"])
     expect(await taskAfter(`kiseki:/train ${word} v1`)).toEqual([1, word]);
