@@ -20,7 +20,7 @@ afterEach(cleanUp);
 console.log(howToRepeat("names/mounts.test"));
 
 test.each(chosen(SEEDS.flatMap((seed) => JOBS.map((job) => ({ ...job, seed })))))(
-  "[SHARE-2, SHARE-17, DIFF-12, ATOMIC-1, ATOMIC-2, ATOMIC-3, ATOMIC-9] directory calls have one order, and none stalls: %j",
+  "[SHARE-2, SHARE-17, DIFF-12, DIFF-13, DIFF-14, ATOMIC-1, ATOMIC-2, ATOMIC-3, ATOMIC-9] directory calls have one order, and none stalls: %j",
   async (job) => {
     expect(await violationsOf(job)).toBe("");
   },

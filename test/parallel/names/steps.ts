@@ -51,6 +51,8 @@ export class Steps {
   readonly #hasOtherMounts: boolean;
   /** TRASH-10: before this call has ended, one mount has linked a file while another removed a name. */
   readonly #followsLinkRace: boolean;
+  /** DIFF-14: before this call has ended, a file has got a second link, and then its mount has removed a name. */
+  readonly #followsOwnRemoval: boolean;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -63,11 +65,11 @@ export class Steps {
     this.#allowsOldPlaces = allowsOldPlaces;
     this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
     this.#beside = calls.filter((other) => other !== call && overlap(other, call));
-    const earlier = hasTrash ? calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined) : [];
+    const earlier = calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined);
     const removals = earlier.filter(({ kind }) => kind === "unlink" || kind === "rename");
-    this.#followsLinkRace = earlier.some(
-      (link) => link.kind === "link" && removals.some((other) => other.mount !== link.mount && overlap(other, link)),
-    );
+    const links = earlier.filter(({ kind }) => kind === "link");
+    this.#followsOwnRemoval = removals.some(({ mount, endMs }) => mount === call.mount && links.some(({ beginMs }) => beginMs <= endMs));
+    this.#followsLinkRace = links.some((link) => removals.some((other) => other.mount !== link.mount && overlap(other, link)));
   }
 
   first(): Step[] {
@@ -189,8 +191,9 @@ export class Steps {
   }
 
   #set(inode: Inode, field: "mode" | "mtime"): Step[] {
-    // The call has no effect on an entry of the trash (TRASH-3), and a change of a removed directory stays on its mount (SHARE-17).
-    const mayBeUnseen = this.#hasTrash || (this.#hasOtherMounts && isDirectory(inode));
+    // The call has no effect on an entry of the trash (TRASH-3), and a change of a removed inode recalls nothing from the mount that is
+    // still removing it.
+    const mayBeUnseen = this.#hasTrash || this.#hasOtherMounts;
     return [
       ...this.#changes(`${inode}`, (tree) => new Edit(tree).set(inode, field, this.#call.value)),
       ...(mayBeUnseen ? this.#changes(`removed ${inode}`, (tree) => tree.isRemoved(inode) && new Edit(tree)) : []),
@@ -219,6 +222,7 @@ export class Steps {
     const canLink = (tree: Tree) => !isDirectory(inode) && !tree.isRemoved(inode) && isFree(tree, target);
     return [
       ...this.#failsWith("EPERM", isDirectory(inode)),
+      ...this.#failsWith("ENOENT", this.#followsOwnRemoval && this.#allowsOldPlaces && !isDirectory(inode)),
       ...this.#lookUp(`target ${key}`, target, (found) => this.#failsWith("EEXIST", found !== undefined)),
       ...this.#failsIf("ENOENT", key, (view) => view.isRemoved(directory) || view.isRemoved(inode)),
       ...this.#changes(key, (tree) => canLink(tree) && new Edit(tree).attach(directory, name, inode)),
@@ -228,7 +232,12 @@ export class Steps {
   /** The error for the removal of an inode, by a call that expects a directory or a file. */
   #refusesRemoval(found: Inode, expectsDirectory: boolean): Step[] {
     if (isDirectory(found) !== expectsDirectory) return this.#failsWith(expectsDirectory ? "ENOTDIR" : "EISDIR");
-    return this.#failsIf("ENOTEMPTY", `filled ${found}`, (view) => view.names(found).length > 0);
+    // DIFF-13: another mount has moved the directory away, after the kernel has used its one retry.
+    const mayHaveMoved = this.#beside.some(({ kind, mount, error }) => RENAMES.includes(kind) && mount !== this.#call.mount && !error);
+    return [
+      ...this.#failsWith("ESTALE", expectsDirectory && mayHaveMoved && this.#allowsOldPlaces),
+      ...this.#failsIf("ENOTEMPTY", `filled ${found}`, (view) => view.names(found).length > 0),
+    ];
   }
 
   #remove(entry: Entry): Step[] {
