@@ -136,7 +136,8 @@ const PATTERNS: Record<string, Pattern> = {
     atMost: { requests: 150 },
   },
   "saving 200 pictures of 110 KB": {
-    work: 'for i in range(200): put(f"{here}/{i}", content(i, 110_000)); time.sleep(0.005)',
+    // The other mounts have just synced `here`, so the node lets nobody buffer changes in that directory for a second.
+    work: 'os.mkdir(f"{here}/new")\nfor i in range(200): put(f"{here}/new/{i}", content(i, 110_000)); time.sleep(0.005)',
     atMost: { commits: 60 },
   },
   "reading 3 clips of 1 MiB from a video, in pieces of 32 KiB": {
