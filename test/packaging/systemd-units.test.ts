@@ -58,8 +58,9 @@ test("the timer makes a boot scrub before it empties /tmp", async () => {
 /** A command line of a setting, by default its last, as systemd runs it: without a shell. */
 function command(unit: string, setting: string, instance: string, variables: Record<string, string>, index = -1): string[] {
   const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(index)?.[1] ?? "";
-  return line.split(" ").map((word) =>
-    word
+  return Array.from(line.matchAll(/'([^']*)'|\S+/g), ([word, quoted]) =>
+    (quoted ?? word)
+      .replaceAll("$$", "$")
       .replace("%f", instance)
       .replace("%i", basename(dirname(instance)))
       .replace(/\$\{(\w+)\}/, (_, name: string) => variables[name] ?? ""),
@@ -92,8 +93,14 @@ test("the commands of kiseki@.service mount, replace the mount process, and unmo
   expect(findRuntimeEntry(path)?.keeper?.pid).toBe(Number(after));
   // The flush reports a lost change only once, so systemd must not ignore its status.
   expect(readFileSync(join(units, "kiseki@.service"), "utf8")).not.toMatch(/^ExecStop=-/m);
-  const [timeout = "", ...flush] = command("kiseki@.service", "ExecStop", path, env, 0);
-  await runOk(timeout, flush, { env });
+  const [shell = "", ...flush] = command("kiseki@.service", "ExecStop", path, env, 0);
+  await runOk(shell, flush, { env });
+  const statusAfter = async (exit: number) => {
+    const words = flush.map((word) => word.replace(/\S+ flush/, `sh -c 'exit ${exit}'`));
+    return (await run(shell, words)).status;
+  };
+  // After a timeout, the stop goes on with kiseki umount.
+  expect([await statusAfter(124), await statusAfter(1)]).toEqual([0, 1]);
   for (const setting of ["ExecStop", "ExecStopPost"]) {
     const [program = "", ...rest] = command("kiseki@.service", setting, path, env);
     const { status } = await run(program, rest, { env });
