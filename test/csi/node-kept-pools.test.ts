@@ -51,9 +51,9 @@ beforeAll(async () => {
   await sh(path, "mkdir -p team/train team/test && for f in {train,test}/{a,b}; do head -c 6M /dev/urandom >team/$f; done && sync .");
   expected = await sh(join(path, "team"), READ);
   await runOk(KISEKI, ["snapshot", "create", path, "v1"]);
-  await sh(path, "head -c 120K /dev/urandom >team/train/c && sync .");
+  await sh(path, "head -c 120K /dev/urandom >team/train/c && mkdir team/train/.part && ln team/train/a team/train/.part && sync .");
   expectedNext = await sh(join(path, "team"), READ);
-  await runOk(KISEKI, ["snapshot", "create", path, "v2"]);
+  for (const name of ["v2", "v3"]) await runOk(KISEKI, ["snapshot", "create", path, name]);
   const grant = async (...options: string[]) => (await issueGrantFile(node, await node.credentials("t"), ...options)).file;
   grants = { whole: await grant(), snapshot: await grant("--snapshot", "v1") };
   relay = await DelayRelay.open(node.addr);
@@ -108,7 +108,7 @@ test("[POD-14, KEPT-5] a new plugin deletes the expired pools, but that of a run
   await until(() => pools().length === 0, "the expiry of the pod's pool");
 });
 
-test("[POD-14, KEPT-12] a pod of a new snapshot fetches only its changes", async () => {
+test("[POD-14, KEPT-12] a pod of a new snapshot, or of a subdirectory, fetches only what is new", async () => {
   const first = inline({ subdir: "team", stage: "train" });
   const next = inline({ volume: "default@v2", subdir: "team", stage: "train" });
   // A namespace may pin only one of them at a time.
@@ -118,6 +118,11 @@ test("[POD-14, KEPT-12] a pod of a new snapshot fetches only its changes", async
   await first.end("a");
   expect(await fetchedBy(async () => expect(await sh(await next.publish("b"), READ)).toBe(expectedNext))).toBeLessThan(0.05);
   await next.end("b");
+  for (const stage of ["train/.part", "train"]) {
+    const same = inline({ volume: "default@v3", subdir: "team", stage });
+    expect(await fetchedBy(async () => sh(await same.publish("c"), `cat ${stage}/* >/dev/null`))).toBeLessThan(0.05);
+    await same.end("c");
+  }
 });
 
 test("[POD-14] the plugin does not start with a directory that is unfit for kept pools", async () => {
