@@ -68,7 +68,8 @@ test("the recipe for a cluster runs as printed, and stopping its mount during a 
       "to `n2` and `n3` again": copySite,
       "Copy it and the `.deb`": () => runOk("cp", [join(n1.directory, "site/acme.json"), client.directory]),
       "delete it from all three": () => Promise.all(nodes.map(({ ok }) => ok("rm -r ~/site"))),
-      "Suppose that `n3` is lost": () => n3.ok("systemctl stop kiseki-node etcd; rm -r /var/lib/kiseki /var/lib/etcd/kiseki"),
+      // etcd adds a member only once the others have been connected for 5 s, which this test can undercut.
+      "Suppose that `n3` is lost": () => n3.ok("sleep 5; systemctl stop kiseki-node etcd; rm -r /var/lib/kiseki /var/lib/etcd/kiseki"),
       // The machine still has its packages and settings, so only the added line and the starts remain of the earlier steps.
       "Name the new machine": () =>
         n3.ok("echo ETCD_INITIAL_CLUSTER_STATE=existing >> /etc/default/etcd; systemctl start etcd kiseki-node"),
