@@ -67,12 +67,14 @@ async function identityOf(name: string, options: TenantShredOptions): Promise<Tl
 }
 
 /** Returns the number of destroyed keys, or null if the tenant was already shredded. */
-async function shred(addrs: string[], tls: TlsIdentity): Promise<number | null> {
+async function shred(addrs: string[], tls: TlsIdentity, role: "meta" | "data" = "meta"): Promise<number | null> {
   try {
-    return await withClient(addrs, tls, async (client) => (await client.call("keyShred", {})).response.keys);
+    return await withClient(addrs, tls, async (client) => (await client.call("keyShred", {})).response.keys, undefined, role);
   } catch (error) {
     // This also happens if the response to this command's own request was lost with the connection.
     if (error instanceof NodeError && error.code === "key_revoked") return null;
+    // A full disk may have no space for a session, since its last reserve is kept for the shred itself. A data connection needs none.
+    if (error instanceof NodeError && error.code === "no_space" && role === "meta") return await shred(addrs, tls, "data");
     throw error;
   }
 }

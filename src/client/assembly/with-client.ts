@@ -13,12 +13,13 @@ export async function withClient<T>(
   tls: TlsIdentity,
   work: (client: NodeClient) => Promise<T>,
   connect = (client: NodeClient): Promise<unknown> => client.connect(),
+  role: "meta" | "data" = "meta",
 ): Promise<T> {
   const client = new NodeClient({
     addrs,
     tls,
     sessionId: crypto.getRandomValues(new Uint8Array(SESSION_ID_BYTES)),
-    role: "meta",
+    role,
     clientVersion: VERSION,
     requestTimeoutMs: REQUEST_TIMEOUT_MS,
     connectTimeoutMs: CONNECT_TIMEOUT_MS,
