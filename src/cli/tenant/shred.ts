@@ -1,4 +1,5 @@
 /** Implements `kiseki tenant shred`. */
+
 import { resolve } from "node:path";
 import { withClient } from "#client/assembly/with-client.ts";
 import { readTenantIdentity } from "#client/crypto/credentials.ts";
@@ -6,6 +7,7 @@ import { findCredentials } from "#common/config/credentials-path.ts";
 import { issueForTenant, recordShredded } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { isOfOtherSite } from "../shared/connect/compare-sites.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
@@ -68,13 +70,19 @@ async function identityOf(name: string, options: TenantShredOptions): Promise<Tl
 
 /** Returns the number of destroyed keys, or null if the tenant was already shredded. */
 async function shred(addrs: string[], tls: TlsIdentity, role: "meta" | "data" = "meta"): Promise<number | null> {
+  let wasSent = false;
+  const send = async (client: NodeClient): Promise<number> => {
+    wasSent = true;
+    return (await client.call("keyShred", {})).response.keys;
+  };
   try {
-    return await withClient(addrs, tls, async (client) => (await client.call("keyShred", {})).response.keys, undefined, role);
+    return await withClient(addrs, tls, send, undefined, role);
   } catch (error) {
     // This also happens if the response to this command's own request was lost with the connection.
     if (error instanceof NodeError && error.code === "key_revoked") return null;
     // A full disk may have no space for a session, since its last reserve is kept for the shred itself. A data connection needs none.
-    if (error instanceof NodeError && error.code === "no_space" && role === "meta") return await shred(addrs, tls, "data");
+    // A failure of the request itself must be reported: the keys' remains may not be overwritten yet.
+    if (error instanceof NodeError && error.code === "no_space" && role === "meta" && !wasSent) return await shred(addrs, tls, "data");
     throw error;
   }
 }
