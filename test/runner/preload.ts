@@ -3,6 +3,7 @@ import { afterAll, afterEach, setDefaultTimeout } from "bun:test";
 import { relative } from "node:path";
 import fc from "fast-check";
 import { Chance, SEED } from "../random/settings.ts";
+import { checkViolationsOfTest, watchViolations } from "../support/invariants.ts";
 import { checkExpiredWaitsOfTest, removeExpiredWaitsFile } from "../support/mount/expired-waits.ts";
 import { declareSignalsAsFaults } from "../support/warnings/signals.ts";
 import { checkWarningsOfTest, removeWarningFiles } from "../support/warnings/warnings.ts";
@@ -18,8 +19,10 @@ process.env.PYTHONHASHSEED = String(SEED % UINT32_VALUES);
 fc.configureGlobal({ seed: SEED });
 setDefaultTimeout(TEST_TIMEOUT_MS);
 declareSignalsAsFaults();
+watchViolations();
 afterEach(checkExpiredWaitsOfTest);
 afterEach(checkWarningsOfTest);
+afterEach(checkViolationsOfTest);
 afterAll(removeExpiredWaitsFile);
 afterAll(() => {
   try {

@@ -1,5 +1,5 @@
 import { Database } from "bun:sqlite";
-import { expect, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -13,6 +13,8 @@ import { logViolationsTo, violated, violationCount } from "./invariants.ts";
 import { PrometheusPage, processNumbers } from "./prometheus-page.ts";
 
 const SESSION = new Uint8Array(16).fill(1);
+
+afterEach(() => logViolationsTo(() => undefined));
 
 function logged(): object[] {
   const lines: object[] = [];

@@ -1,9 +1,11 @@
 /**
- * Assertions about counts that the code keeps by hand. A violation is a bug in kiseki. It is logged and counted but never thrown, because
- * an exception halfway through a write could lose acknowledged data. The caller continues in the way that keeps data.
+ * Assertions about counts and rules that the code maintains by hand. A violation is a bug in kiseki. It is logged and counted but never
+ * thrown, because an exception halfway through a write could lose acknowledged data. The caller continues in the way that keeps data.
  */
 
-export type Invariant = "cell pins" | "dirty cells" | "credit" | "chunk holds" | "chunk pins" | "reference counts" | "chunk sums";
+type MountInvariant = "cell pins" | "dirty cells" | "held leases" | "held ranges" | "journal";
+type NodeInvariant = "credit" | "chunk holds" | "chunk pins" | "reference counts" | "chunk sums" | "leases" | "ranges" | "ownership";
+export type Invariant = MountInvariant | NodeInvariant | "expected errors";
 
 export const VIOLATION_MESSAGE = "internal invariant violated; this is a bug in kiseki, please report this line";
 
