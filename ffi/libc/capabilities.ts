@@ -23,7 +23,7 @@ export function keepCapabilities(wanted: readonly number[]): boolean {
   }).symbols;
   const [header, sets] = [Uint32Array.of(VERSION_3, 0), new Uint32Array(SET_COUNT)];
   if (capget(header, sets) !== 0 || prctl(PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP, 0, 0, 0) !== 0) return false;
-  const kept = wanted.filter((capability) => ((sets[PERMITTED] ?? 0) & (1 << capability)) !== 0);
-  sets[INHERITABLE] = kept.reduce((mask, capability) => mask | (1 << capability), 0);
-  return capset(header, sets) === 0 && kept.every((capability) => prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, capability, 0, 0) === 0);
+  const permitted = wanted.filter((capability) => ((sets[PERMITTED] ?? 0) & (1 << capability)) !== 0);
+  sets[INHERITABLE] = permitted.reduce((mask, capability) => mask | (1 << capability), 0);
+  return capset(header, sets) === 0 && permitted.every((capability) => prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, capability, 0, 0) === 0);
 }

@@ -68,21 +68,21 @@ function strings(texts: readonly string[]): { readonly addresses: BigUint64Array
 }
 
 /**
- * Does all slow preparation, and returns a function that executes `program` with only the standard descriptors and `kept`. `args` includes
+ * Does all slow preparation, and returns a function that executes `program` with only the standard descriptors and `inherited`. `args` includes
  * argv[0]. From now on, `stopSignals` are kept for the new image. If the exec fails, that function delivers them here and throws LibcError.
  */
 export function prepareProgram(
   program: string,
   args: readonly string[],
   env: Record<string, string>,
-  kept: readonly number[],
+  inherited: readonly number[],
   stopSignals: readonly NodeJS.Signals[],
 ): () => never {
   const [path, argv] = [strings([program]), strings(args)];
   const envp = strings(Object.entries(env).map(([name, value]) => `${name}=${value}`));
   for (const name of readdirSync("/proc/self/fd")) {
     const fd = Number(name);
-    if (fd > 2) fcntl(fd, F_SETFD, kept.includes(fd) ? 0 : FD_CLOEXEC);
+    if (fd > 2) fcntl(fd, F_SETFD, inherited.includes(fd) ? 0 : FD_CLOEXEC);
   }
   const held = signalSet(HELD);
   const diverted = stopSignals.map(divertToAlarm);

@@ -35,16 +35,16 @@ const toOwnedBuffer = toArrayBuffer as (address: Pointer, offset: number, length
  * a few segments for the disk instead of a thousand, which halves the time of a virtual disk. Throws LibcError when there is no memory.
  */
 export function contiguousBuffer(length: number): ArrayBuffer {
-  const keptBytes = Math.ceil(length / PAGE_MAX_BYTES) * PAGE_MAX_BYTES;
-  return toOwnedBuffer(mapAtHugePage(keptBytes), 0, length, keptBytes, addresses.munmap);
+  const mappedBytes = Math.ceil(length / PAGE_MAX_BYTES) * PAGE_MAX_BYTES;
+  return toOwnedBuffer(mapAtHugePage(mappedBytes), 0, length, mappedBytes, addresses.munmap);
 }
 
-function mapAtHugePage(keptBytes: number): Pointer {
-  const mapped = mapAnonymous(keptBytes + HUGE_PAGE_BYTES);
+function mapAtHugePage(mappedBytes: number): Pointer {
+  const mapped = mapAnonymous(mappedBytes + HUGE_PAGE_BYTES);
   const start = asPointer(Math.ceil(mapped / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES);
   if (start > mapped) unmap(mapped, start - mapped);
-  unmap(asPointer(start + keptBytes), mapped + HUGE_PAGE_BYTES - start);
-  adviseHugePages(start, keptBytes);
+  unmap(asPointer(start + mappedBytes), mapped + HUGE_PAGE_BYTES - start);
+  adviseHugePages(start, mappedBytes);
   return start;
 }
 

@@ -4,7 +4,7 @@ import type { LockHandle } from "#client/fs/locks/file-locks.ts";
 import { type LockedContent, MountLocks } from "#client/fs/locks/mount-locks.ts";
 import { FsError } from "#client/fs/posix/errno.ts";
 import type { Caller, LockRequest } from "#client/fs/posix/vfs.ts";
-import { KeptLocks } from "#client/supervisor/kept-locks.ts";
+import { SupervisedLocks } from "#client/supervisor/supervised-locks.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import { LEASE_MS, MIB } from "#common/protocol/limits.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
@@ -91,7 +91,7 @@ export class LockMount implements LockSession {
   }
 
   #start(): MountLocks {
-    const lockNotes = new KeptLocks(this.#memory, () => [NS]);
+    const lockNotes = new SupervisedLocks(this.#memory, () => [NS]);
     const add = lockNotes.add.bind(lockNotes);
     lockNotes.add = (...entry) => {
       this.notesWritten++;
@@ -168,7 +168,7 @@ export class LockMount implements LockSession {
   async restart(): Promise<void> {
     this.cut();
     this.#locks.close();
-    const noted = new KeptLocks(this.#memory, () => [NS]).read();
+    const noted = new SupervisedLocks(this.#memory, () => [NS]).read();
     if (noted === null) throw new Error("the crash notes are incomplete");
     for (const handle of this.#handles.values()) handle.lockState = "none";
     this.#locks = this.#start();

@@ -9,7 +9,7 @@ import { userCommands } from "#client/daemon/status/user-commands.ts";
 import { DeadProcess } from "#client/daemon/upgrade/dead-process.ts";
 import { journalBytes } from "#client/fs/journal/journal.ts";
 import type { Caller, KernelCache, Vfs } from "#client/fs/posix/vfs.ts";
-import { KeptMemory } from "#client/supervisor/kept-memory.ts";
+import { SupervisedMemory } from "#client/supervisor/supervised-memory.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { type MountConfig, resolveMountConfig } from "#common/config/mount-config.ts";
 import { duplicate } from "#ffi/libc/libc.ts";
@@ -93,9 +93,9 @@ export class Mount {
     };
     const settings = Object.entries(given).map(([name, text]) => ({ name, text, source: name }));
     this.config = mountWithinGrant(resolveMountConfig("/mnt", [settings as Parameters<typeof resolveMountConfig>[1][0]], []), credentials);
-    const kept = KeptMemory.create(journalBytes(this.config.cacheL1MaxBytes));
-    kept.settings = { config: this.config, identity: this.#identity, init: "", hasModes: false };
-    this.#memoryFd = kept.fd;
+    const supervised = SupervisedMemory.create(journalBytes(this.config.cacheL1MaxBytes));
+    supervised.settings = { config: this.config, identity: this.#identity, init: "", hasModes: false };
+    this.#memoryFd = supervised.fd;
   }
 
   static chooseOptions(random: Random): Record<string, string> {
@@ -153,17 +153,17 @@ export class Mount {
 
   /** The steps of mountMain(), without the kernel's device. */
   async #open(isRestart: boolean): Promise<OpenedFilesystem> {
-    const kept = KeptMemory.restore(duplicate(this.#memoryFd));
-    const dead = isRestart ? new DeadProcess(kept, -1) : null;
+    const supervised = SupervisedMemory.restore(duplicate(this.#memoryFd));
+    const dead = isRestart ? new DeadProcess(supervised, -1) : null;
     const job = {
       config: this.config,
-      credentials: { ...this.#credentials, ...kept.settings.identity, kek: new Uint8Array(this.#credentials.kek) },
+      credentials: { ...this.#credentials, ...supervised.settings.identity, kek: new Uint8Array(this.#credentials.kek) },
       log: this.#world.history.logger(this.name),
       stop: new AbortController().signal,
-      memory: kept.journal,
+      memory: supervised.journal,
       dead,
     };
-    const opened = await openFilesystem(job, dead, kept);
+    const opened = await openFilesystem(job, dead, supervised);
     if (dead !== null) {
       const { files, namespaces } = await dead.handOver();
       await opened.filesystem.openAgain(files, namespaces);

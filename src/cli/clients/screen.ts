@@ -49,10 +49,10 @@ function withoutRepeats({ header, rows }: Table): Table {
   });
   const tenant = header.indexOf("TENANT");
   const omitted = distinct(tenant) === 1 ? tenant : -1;
-  const isKept = (_: string, column: number): boolean => column !== omitted;
+  const isShown = (_: string, column: number): boolean => column !== omitted;
   return {
-    header: header.filter(isKept),
-    rows: rows.map((row) => row.map((cell, column) => forms[column]?.(cell) ?? cell).filter(isKept)),
+    header: header.filter(isShown),
+    rows: rows.map((row) => row.map((cell, column) => forms[column]?.(cell) ?? cell).filter(isShown)),
   };
 }
 

@@ -49,8 +49,8 @@ function print(tenant: string, report: GcReport, { json, dryRun }: GcOptions): v
   }
   const amount = (chunks: number, bytes: number): string => `${counted(chunks, "chunk")} (${humanBytes(bytes)})`;
   const { chunks, bytes, freedChunks, freedBytes, keptChunks, keptBytes } = report;
-  const kept = keptChunks === 0 ? "" : `; ${amount(keptChunks, keptBytes)} unreferenced but kept: clients may still commit or read them`;
+  const spared = keptChunks === 0 ? "" : `; ${amount(keptChunks, keptBytes)} unreferenced but kept: clients may still commit or read them`;
   process.stdout.write(
-    `${tenant}: ${dryRun === true ? "would free" : "freed"} ${amount(freedChunks, freedBytes)} of ${amount(chunks, bytes)}${kept}\n`,
+    `${tenant}: ${dryRun === true ? "would free" : "freed"} ${amount(freedChunks, freedBytes)} of ${amount(chunks, bytes)}${spared}\n`,
   );
 }

@@ -80,7 +80,7 @@ async function confirm(ready: ReadyProcess<number>, mountpoint: string, logFile:
 /** `kiseki mount-process --again`: resumes a mount whose process has died, from the state that the supervisor passes in. */
 export async function resumeMount(): Promise<void> {
   const dead = receiveDeadProcess();
-  const { config: wanted, identity } = dead.kept.settings;
+  const { config: wanted, identity } = dead.supervised.settings;
   const log = createThreadLogger(wanted.logLevel, wanted.logFile);
   const afterJob = new AbortController();
   outlastJob(wanted, afterJob);

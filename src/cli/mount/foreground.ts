@@ -3,7 +3,7 @@ import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Credentials } from "#client/crypto/credentials.ts";
-import type { KeptDescriptors } from "#client/supervisor/supervisor-process.ts";
+import type { SupervisedDescriptors } from "#client/supervisor/supervisor-process.ts";
 import { untilSignalsHandled } from "#common/process/lifecycle/stop-signal.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { prepareProgram } from "#ffi/libc/exec.ts";
@@ -21,7 +21,7 @@ export async function superviseInForeground(config: Started, credentials: Creden
   const directory = createSocketDirectory();
   const supervisorSocket = join(directory, "keeper.sock");
   let pid: number;
-  let fds: KeptDescriptors;
+  let fds: SupervisedDescriptors;
   try {
     using socket = withSocketPath(supervisorSocket, (path) => new DescriptorSocket(path));
     pid = (await startMountProcess(launch, supervisorSocket, credentials, stop)).response;

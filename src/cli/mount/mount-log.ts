@@ -17,9 +17,9 @@ import { MIB } from "#common/protocol/limits.ts";
 
 const JOB_SUFFIX = ".job.log";
 /** A user has this long to look into a failed job. */
-const KEPT_MS = 7 * DAY_MS;
+const LOG_TTL_MS = 7 * DAY_MS;
 /** Beyond this many logs, the older ones stay only for a day. */
-const KEPT_LOGS = 100;
+const LOGS_MAX = 100;
 /** A home directory that hangs delays the end of a job by at most this. */
 const DELETE_TIMEOUT_MS = 2_000;
 /** A larger log is not read to find out whether it is uneventful. */
@@ -50,7 +50,7 @@ function deleteOldJobLogs(directory: string): void {
     const paths = readdirSync(directory).flatMap((name) => (name.endsWith(JOB_SUFFIX) ? join(directory, name) : []));
     const logs = paths.map((path) => ({ path, ageMs: Date.now() - (lstatSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Date.now()) }));
     for (const [rank, { path, ageMs }] of logs.sort((a, b) => a.ageMs - b.ageMs).entries()) {
-      if (ageMs > (rank < KEPT_LOGS ? KEPT_MS : DAY_MS)) rmSync(path, { force: true });
+      if (ageMs > (rank < LOGS_MAX ? LOG_TTL_MS : DAY_MS)) rmSync(path, { force: true });
     }
   } catch {
     // The next job tries again.

@@ -67,16 +67,16 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
   const settings = await settingsOf(mountpoint, control);
   const before = settings.given.flatMap(({ name, ...rest }): GivenOption[] => (isMountOption(name) ? [{ name, ...rest }] : []));
   // The new process always adopts the mount's current pool.
-  const kept = before.filter(({ name }) => name !== "cache_pool_id");
+  const inherited = before.filter(({ name }) => name !== "cache_pool_id");
   const { given, kernelFlags } = parseMountWords(start.words, start.sloppy);
   // A mount from before 0.6.0 cannot have this option, and its default would replace the mount's pool.
   const configured = configuredOption("cache_encryption");
   const config = resolveMountConfig(
     mountpoint,
-    [start.given, given, kept, configured],
+    [start.given, given, inherited, configured],
     kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags,
   );
-  requireSame(config, resolveMountConfig(mountpoint, [kept], settings.kernelFlags));
+  requireSame(config, resolveMountConfig(mountpoint, [inherited], settings.kernelFlags));
   return {
     config: { ...config, heldBy: settings.heldBy },
     replaces: control,

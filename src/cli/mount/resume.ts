@@ -1,7 +1,7 @@
 /** `kiseki mount --resume`: a holder passes back the descriptors of a killed mount, and this process becomes its supervisor. */
 import { fstatSync, readlinkSync } from "node:fs";
 import { resolve } from "node:path";
-import { DEVICE_FD, KEPT_FD, MEMORY_NAME } from "#client/supervisor/descriptors.ts";
+import { DEVICE_FD, MEMORY_FD, MEMORY_NAME } from "#client/supervisor/descriptors.ts";
 import { isAbandoned, isOver } from "#client/supervisor/memory-header.ts";
 import { SupervisorProcess } from "#client/supervisor/supervisor-process.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -12,17 +12,17 @@ export async function resumeKilledMount(mountpoint: string): Promise<void> {
   if (!hasDescriptors())
     throw new CommandError(
       ExitStatus.usage,
-      `${mountpoint}: --resume needs the mount's FUSE device and memory, from its holder, as descriptors ${DEVICE_FD} and ${KEPT_FD}`,
+      `${mountpoint}: --resume needs the mount's FUSE device and memory, from its holder, as descriptors ${DEVICE_FD} and ${MEMORY_FD}`,
     );
-  if (isOver(KEPT_FD))
+  if (isOver(MEMORY_FD))
     throw new CommandError(ExitStatus.failure, `${mountpoint}: this mount has ended or was replaced; close its descriptors`);
-  if (!isAbandoned(KEPT_FD)) throw new CommandError(ExitStatus.failure, `${mountpoint}: its process or its supervisor still runs`);
+  if (!isAbandoned(MEMORY_FD)) throw new CommandError(ExitStatus.failure, `${mountpoint}: its process or its supervisor still runs`);
   process.exitCode = await new SupervisorProcess(resolve(mountpoint), null).run(Promise.resolve());
 }
 
 function hasDescriptors(): boolean {
   try {
-    return fstatSync(DEVICE_FD).rdev === FUSE_RDEV && readlinkSync(`/proc/self/fd/${KEPT_FD}`).startsWith(`/memfd:${MEMORY_NAME} `);
+    return fstatSync(DEVICE_FD).rdev === FUSE_RDEV && readlinkSync(`/proc/self/fd/${MEMORY_FD}`).startsWith(`/memfd:${MEMORY_NAME} `);
   } catch {
     return false;
   }

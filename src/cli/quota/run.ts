@@ -45,10 +45,11 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
     limit === null ? "no limit" : text(limit),
     limit === null ? "-" : humanShare(used, limit),
   ];
-  const partRows = (where: string, kept: Quota["snapshots"]): Row[] =>
-    kept === undefined ? [] : [[`  ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
+  const partRows = (where: string, retained: Quota["snapshots"]): Row[] =>
+    retained === undefined ? [] : [[`  ${where}`, retained.bytes === null ? "counting" : humanBytes(retained.bytes), "-", "-"]];
   // A tenant can have a namespace for each user, so a list of several omits their rows of 0 B.
-  const usedPartRows: typeof partRows = (where, kept) => (perNamespace.length > 1 && kept?.bytes === 0 ? [] : partRows(where, kept));
+  const usedPartRows: typeof partRows = (where, retained) =>
+    perNamespace.length > 1 && retained?.bytes === 0 ? [] : partRows(where, retained);
   const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],

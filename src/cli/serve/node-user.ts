@@ -9,11 +9,17 @@ import { Capability, keepCapabilities } from "#ffi/libc/capabilities.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 
 /** With these capabilities, root's command line still works: its credentials, its log file, a low port and a fabric's locked memory. */
-const KEPT = [Capability.DAC_OVERRIDE, Capability.FOWNER, Capability.NET_BIND_SERVICE, Capability.IPC_LOCK, Capability.SYS_RESOURCE];
+const CAPABILITIES = [
+  Capability.DAC_OVERRIDE,
+  Capability.FOWNER,
+  Capability.NET_BIND_SERVICE,
+  Capability.IPC_LOCK,
+  Capability.SYS_RESOURCE,
+];
 
 /** Switches to the owner's user and group. Returns false if the system refuses, as a container may. */
 function changeUser({ uid, gid }: Owner): boolean {
-  if (!keepCapabilities(KEPT)) return false;
+  if (!keepCapabilities(CAPABILITIES)) return false;
   try {
     process.setgid?.(gid);
     process.setuid?.(uid);

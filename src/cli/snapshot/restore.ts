@@ -106,10 +106,14 @@ async function requireSpaceForUndo({ node, ns }: TreeTarget, restore: Restore, i
 
 function fullError(shown: string, undo: string | null, cause: unknown): CommandError {
   const remedy = "raise the limit, or delete other files, snapshots or the trash (see: kiseki quota)";
-  const kept = undo === null ? "" : `; snapshot ${undo} keeps the former state and its bytes`;
-  return new CommandError(ExitStatus.failure, `${reasonOf(cause)}; ${shown} does not fit, and is only partly restored; ${remedy}${kept}`, {
-    cause,
-  });
+  const undoNote = undo === null ? "" : `; snapshot ${undo} keeps the former state and its bytes`;
+  return new CommandError(
+    ExitStatus.failure,
+    `${reasonOf(cause)}; ${shown} does not fit, and is only partly restored; ${remedy}${undoNote}`,
+    {
+      cause,
+    },
+  );
 }
 
 async function createUndoSnapshot({ node, ns, credentials }: TreeTarget): Promise<string> {

@@ -47,11 +47,11 @@ export async function stageInto(
   const request = { path, ...(timeoutMs !== null && { timeoutSeconds: timeoutMs / 1_000 }), ...(verify && { verify }) };
   let reached: ReportedProgress | null = null;
   const interrupted = (cause: unknown): CommandError => {
-    const kept =
+    const sequel =
       reached === null || reached.bytesDone === 0
         ? ""
         : `; ${humanBytes(reached.bytesDone)} are in pool ${pool.place.id}; run the same command again to resume`;
-    return new CommandError(ExitStatus.failure, `${path}: interrupted${kept}`, { cause });
+    return new CommandError(ExitStatus.failure, `${path}: interrupted${sequel}`, { cause });
   };
   try {
     for await (const event of pool.client.stage(request, stop)) {

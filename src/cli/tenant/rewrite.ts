@@ -58,13 +58,13 @@ function tell(
     ...(overQuota.length > 0 ? [counted(overQuota.length, "namespace")] : []),
     ...(skipped.length > 0 ? [counted(skipped.length, "inode")] : []),
   ];
-  const kept = [
+  const remaining = [
     "name hashes",
     ...(snapshots.length > 0 ? [counted(snapshots.length, "snapshot")] : []),
     ...(deletedNamespaces.length > 0 ? [counted(deletedNamespaces.length, "deleted namespace")] : []),
   ];
   const left = isComplete
-    ? `only ${kept.join(" and ")} still use earlier keys`
+    ? `only ${remaining.join(" and ")} still use earlier keys`
     : isStopped
       ? "interrupted; run the same command again to resume"
       : omitted.length === 0

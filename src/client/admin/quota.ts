@@ -14,20 +14,20 @@ const ASKED_AT_ONCE = 64;
 export async function fetchQuota(node: Pick<NodeClient, "call" | "terms">, tenant: string): Promise<Quota> {
   const { limits, used } = (await node.call("tenantLimit", { bytes: undefined, inodes: undefined, namespaces: undefined })).response;
   const of = (what: "bytes" | "inodes" | "namespaces") => ({ used: used[what], limit: limits[what] });
-  const kept = node.terms?.features.includes("snapshot-usage") === true ? (await node.call("snapshotUsage", {})).response : null;
-  const snapshots = kept === null ? undefined : { bytes: kept.bytes };
+  const retained = node.terms?.features.includes("snapshot-usage") === true ? (await node.call("snapshotUsage", {})).response : null;
+  const snapshots = retained === null ? undefined : { bytes: retained.bytes };
   const quota = { tenant, bytes: of("bytes"), inodes: of("inodes"), namespaces: of("namespaces"), snapshots };
-  const perNamespace = await namespaceQuotas(node, kept);
+  const perNamespace = await namespaceQuotas(node, retained);
   return perNamespace.length === 0 ? quota : { ...quota, perNamespace };
 }
 
 async function namespaceQuotas(
   node: Pick<NodeClient, "call" | "terms">,
-  kept: ResponseOf<"snapshotUsage"> | null,
+  retained: ResponseOf<"snapshotUsage"> | null,
 ): Promise<NonNullable<Quota["perNamespace"]>> {
   if (node.terms?.features.includes("namespace-quota") !== true) return [];
   const { names, renamed } = (await node.call("namespaceList", {})).response;
-  const keptBytes = new Map(kept?.namespaces.map(({ ns, bytes }) => [ns, bytes]));
+  const retainedBytes = new Map(retained?.namespaces.map(({ ns, bytes }) => [ns, bytes]));
   const quotas = new Map<string, NonNullable<Quota["perNamespace"]>[number]>();
   await forEachConcurrently(names, ASKED_AT_ONCE, async (ns) => {
     const reply = await node.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined }).catch((error: unknown) => {
@@ -40,7 +40,7 @@ async function namespaceQuotas(
     if (limits.bytes === null && limits.inodes === null) return;
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
     const inodes = { used: used.inodes, limit: limits.inodes };
-    const snapshots = kept === null ? undefined : { bytes: kept.bytes === null ? null : (keptBytes.get(ns) ?? 0) };
+    const snapshots = retained === null ? undefined : { bytes: retained.bytes === null ? null : (retainedBytes.get(ns) ?? 0) };
     const quota = { namespace: calledNow(renamed, ns), bytes, inodes, snapshots };
     quotas.set(ns, excludesSnapshots(node, ns, reply.response) ? { ...quota, excludesSnapshots: true } : quota);
   });

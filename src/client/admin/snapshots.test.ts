@@ -66,9 +66,9 @@ test("[SNAP-8] expiry keeps the snapshots that are held, mounted or granted, for
   await record("4b", "rotated", "expired", -1);
   await record("4c", "other", "elsewhere", 3_600_000);
   await node.restart();
-  const kept = { held: "held,mounted", mounted: "mounted", granted: "granted" };
-  expect(await expireAll("rotated")).toEqual({ ...kept, expired: "", elsewhere: "", unused: "" });
-  expect(await expireAll("rotated")).toEqual(kept);
+  const remaining = { held: "held,mounted", mounted: "mounted", granted: "granted" };
+  expect(await expireAll("rotated")).toEqual({ ...remaining, expired: "", elsewhere: "", unused: "" });
+  expect(await expireAll("rotated")).toEqual(remaining);
 
   await mount.call("bye", {});
   await node.node.access.grantRegistry.revoke("t", { serials: ["4a"], force: false, all: false });

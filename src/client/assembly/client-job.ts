@@ -3,7 +3,7 @@
 import type { StoredKey } from "#client/cache/pool/stored-key.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
-import type { KeptMemory } from "#client/supervisor/kept-memory.ts";
+import type { SupervisedMemory } from "#client/supervisor/supervised-memory.ts";
 import type { ClientConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
 import type { KnownStore } from "#common/transport/rpc-client/rollback-detector.ts";
@@ -16,7 +16,7 @@ export interface ClientJob {
   /** Ends the wait for the first connection. */
   readonly stop?: AbortSignal;
   /** The state for a restart after a crash. null: the client is not supervised. */
-  readonly kept?: KeptMemory | null;
+  readonly supervised?: SupervisedMemory | null;
   /** The client of the mount's previous process. */
   readonly former?: FormerClient | null;
   /** The session of a crashed process, to resume. null: start a new one. */

@@ -17,7 +17,7 @@ export const KEEPING_FORBIDDEN = "the cache policy does not allow cache_shared";
 
 /** Returns null unless the client shows a snapshot, has cache_shared, and may use it. */
 export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | null {
-  const { config, credentials, former, kept, log } = job;
+  const { config, credentials, former, supervised, log } = job;
   const { namespaces, policy, settings, session, updateKeys } = basis;
   const { snapshot } = config;
   const [address] = namespaces === "all" || namespaces.length > 1 ? [] : namespaces;
@@ -41,7 +41,7 @@ export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | 
     ttl: { ms: config.cacheSharedTtlMs ?? KEPT_TTL_MS, isGiven: config.isCacheSharedTtlGiven === true },
     fetchKeys: async () => updateKeys((await session.node.call("keyList", {})).response.keys),
     formerHolds: async () => (former == null ? [] : await former.heldPools()),
-    noteHolds: (ids) => kept?.keepHeldPools(ids),
+    noteHolds: (ids) => supervised?.keepHeldPools(ids),
   };
 }
 

@@ -122,7 +122,7 @@ async function openBasis(
   { session, hasNode }: { session: NodeSession; hasNode: boolean },
   opened: AsyncDisposableStack,
 ): Promise<CacheBasis> {
-  const { config, log, kept = null, former = null } = job;
+  const { config, log, supervised = null, former = null } = job;
   const { node } = session;
   const inherited = inheritedNamespaces(config.namespaces, former);
   // Names cannot be authenticated before the keys are open. That is harmless here: the node controls its policy for any name.
@@ -149,10 +149,10 @@ async function openBasis(
 
   const ring = await openKeys(job, node, poolKeys);
   const { keys } = ring;
-  if (kept !== null)
+  if (supervised !== null)
     opened.defer(
       rememberStore(
-        (known) => kept.keepKnownStore(known),
+        (known) => supervised.keepKnownStore(known),
         () => node.knownStore,
         log,
       ),

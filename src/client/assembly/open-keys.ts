@@ -43,10 +43,10 @@ async function unwrapKeys(node: NodeClient, { kek, grant }: Credentials, poolKey
 }
 
 /** Saves the keys for a restart after a crash. */
-function keepKeys({ kept }: ClientJob, keys: KeyRing): void {
-  if (kept == null) return;
+function keepKeys({ supervised }: ClientJob, keys: KeyRing): void {
+  if (supervised == null) return;
   const material = keys.exportFull();
-  kept.writeKeys(material);
+  supervised.writeKeys(material);
   wipeMaterial(material);
 }
 

@@ -101,15 +101,15 @@ async function openNewPool(
   const limits: SpaceLimits = { maxBytes, nodeLimitBytes };
   const lent = former?.takePool((lentId) => directory.poolPath(credentials.tenant, lentId)) ?? null;
   if (lent !== null) {
-    let isKept = false;
+    let isAdopted = false;
     try {
       const path = directory.poolPath(credentials.tenant, lent.id);
       // A pool that a cleaner has deleted is replaced by a new one.
-      isKept = isStill(lent.lockFd, lockPath(path)) && keepsLentPool(lent, path, { wanted, grant: credentials.grant, log });
+      isAdopted = isStill(lent.lockFd, lockPath(path)) && keepsLentPool(lent, path, { wanted, grant: credentials.grant, log });
     } finally {
-      if (!isKept) closeSync(lent.lockFd);
+      if (!isAdopted) closeSync(lent.lockFd);
     }
-    if (isKept) return new PoolKeys(Pool.borrow(directory, lent.id, lent.lockFd, owner, limits), { poolKey: lent.key }, log);
+    if (isAdopted) return new PoolKeys(Pool.borrow(directory, lent.id, lent.lockFd, owner, limits), { poolKey: lent.key }, log);
   }
   try {
     const opened =

@@ -1,4 +1,4 @@
-/** Persists the client's knowledge of the node's store for the next process, in the pool or in the kept memory. */
+/** Persists the client's knowledge of the node's store for the next process, in the pool or in the supervised memory. */
 
 import type { KnownStoreFile } from "#client/cache/pool/known-store.ts";
 import { Ticker } from "#common/async/ticker.ts";

@@ -3,7 +3,7 @@
 import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
 import { ImageFile } from "#client/cache/images/image-file.ts";
 import type { IncomingHandover as HandingProcess } from "#client/fuse/loop/handover.ts";
-import type { FormerSession, KeptMemory } from "#client/supervisor/kept-memory.ts";
+import type { FormerSession, SupervisedMemory } from "#client/supervisor/supervised-memory.ts";
 import type { Logger } from "#common/log.ts";
 import { grantSerialOf } from "#common/pki/grant-scope.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -84,12 +84,12 @@ export async function settle(
   incomingHandover: FormerProcess,
   { id }: FormerSession,
   { filesystem }: OpenedFilesystem,
-  kept: KeptMemory | null,
+  supervised: SupervisedMemory | null,
   log: Logger,
 ): Promise<void> {
   await filesystem
     .adoptOrphans(Uint8Array.fromHex(id))
     .catch((error) => log.error({ err: error }, "cannot restore deleted files that are still open: reading them will fail"));
   await incomingHandover.finish();
-  kept?.forgetFormerSession();
+  supervised?.forgetFormerSession();
 }

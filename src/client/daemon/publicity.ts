@@ -40,7 +40,7 @@ export class Publicity {
   }
 
   /** Publishes the pid that represents the mount: the supervisor's, if there is one. Before publish(), it does nothing. */
-  isKeptBy(pid: number): void {
+  isRepresentedBy(pid: number): void {
     if (!this.#isPublished) return;
     const isServing = this.#pid !== null;
     this.#pid = pid;

@@ -2,7 +2,7 @@
 
 /** Descriptor numbers under which a child inherits /dev/fuse and the shared memory. */
 export const DEVICE_FD = 3;
-export const KEPT_FD = 4;
+export const MEMORY_FD = 4;
 
 /** The shared memory's name, as /proc shows it behind "/memfd:". */
 export const MEMORY_NAME = "kiseki-mount";

@@ -14,7 +14,7 @@ import { REALTIME_SIGNALS, WARNING_SIGNALS } from "#common/process/lifecycle/sto
 import { isBlockedZombie, isZombie, startTicksOf } from "#common/process/system/start-ticks.ts";
 import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
 import { signalParentsEnd } from "#ffi/libc/protect.ts";
-import { DEVICE_FD, END, IS_OVER_AT, KEPT_FD, LISTENER_AT } from "./descriptors.ts";
+import { DEVICE_FD, END, IS_OVER_AT, LISTENER_AT, MEMORY_FD } from "./descriptors.ts";
 import { discardMemory, headerWord, isOver, lockAsSupervisor, noteProcess } from "./memory-header.ts";
 
 /** A process that has served this long resets the count of failures. */
@@ -32,13 +32,13 @@ const OTHER_THREADS_MS = 250;
 /** How long to fail requests for dead processes that do not exit. One that waits for a hung disk never does. */
 const RELEASE_MS = 10_000;
 
-export interface KeptDescriptors {
+export interface SupervisedDescriptors {
   readonly device: number;
   readonly memory: number;
 }
 
 /** A mount whose process is a child of this supervisor, as in the foreground. */
-export interface StartedMount extends KeptDescriptors {
+export interface StartedMount extends SupervisedDescriptors {
   readonly pid: number;
   /** SIGHUP then means that the terminal was closed. */
   readonly isOnTerminal: boolean;
@@ -46,7 +46,7 @@ export interface StartedMount extends KeptDescriptors {
 
 export class SupervisorProcess {
   readonly #mountpoint: string;
-  readonly #fds: KeptDescriptors;
+  readonly #fds: SupervisedDescriptors;
   /** The current mount process. */
   #pid: number;
   /** Dead mount processes that have not exited; see untilDead(). */
@@ -59,7 +59,7 @@ export class SupervisorProcess {
   constructor(mountpoint: string, started: StartedMount | null) {
     this.#mountpoint = mountpoint;
     this.#pid = started?.pid ?? process.ppid;
-    this.#fds = started ?? { device: DEVICE_FD, memory: KEPT_FD };
+    this.#fds = started ?? { device: DEVICE_FD, memory: MEMORY_FD };
     this.#isWaitedFor = started !== null;
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.on(signal, () => this.#stop());
     process.on("SIGHUP", () => (started?.isOnTerminal === true ? this.#stop() : this.#reopenLog()));
@@ -197,9 +197,9 @@ export class SupervisorProcess {
 
   /** The mount's log file. null: standard error, also if the memory is too corrupt to name the log. */
   async #logFile(): Promise<string | null> {
-    const { KeptMemory } = await import("./kept-memory.ts");
+    const { SupervisedMemory } = await import("./supervised-memory.ts");
     try {
-      return KeptMemory.restore(this.#fds.memory).settings.config.logFile;
+      return SupervisedMemory.restore(this.#fds.memory).settings.config.logFile;
     } catch {
       return null;
     }
@@ -207,9 +207,9 @@ export class SupervisorProcess {
 
   /** A blocked process keeps the connection open, so every call would hang instead of failing. It exits when its pages are unlocked. */
   async #releaseBlocked(): Promise<void> {
-    const { KeptMemory } = await import("./kept-memory.ts");
+    const { SupervisedMemory } = await import("./supervised-memory.ts");
     const { failQueuedRequests, failReadRequests } = await import("./fail-requests.ts");
-    const { requests } = KeptMemory.restore(this.#fds.memory);
+    const { requests } = SupervisedMemory.restore(this.#fds.memory);
     const { last } = requests;
     const deadlineMs = performance.now() + RELEASE_MS;
     failQueuedRequests(this.#fds.device, deadlineMs);

@@ -13,7 +13,7 @@ import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { sendDescriptor } from "#ffi/libc/fd-passing.ts";
-import type { KeptMemory } from "./kept-memory.ts";
+import type { SupervisedMemory } from "./supervised-memory.ts";
 
 /** Polling interval for a supervisor that is not this process's child. */
 const WATCH_MS = 1_000;
@@ -23,17 +23,17 @@ const RESTART_MS = 1_000;
 const END_TIMEOUT_MS = 1_000;
 const END_POLL_MS = 2;
 
-export interface KeptMount {
+export interface SupervisedMount {
   readonly mountpoint: string;
   /** The descriptor of /dev/fuse. */
   readonly device: number;
-  readonly kept: KeptMemory;
+  readonly supervised: SupervisedMemory;
   /** Called with the pid of each new supervisor. */
   readonly onSupervisor: (pid: number) => void;
 }
 
 export class Supervisor {
-  readonly #mount: KeptMount;
+  readonly #mount: SupervisedMount;
   readonly #log: Logger;
   #pid = 0;
   #isChild = false;
@@ -45,7 +45,7 @@ export class Supervisor {
    * With `parent`, the parent process is the supervisor, and receives the descriptors through `socket` (null: it has them). Without it, a
    * supervisor is started.
    */
-  constructor(mount: KeptMount, log: Logger, parent?: { readonly socket: string | null }) {
+  constructor(mount: SupervisedMount, log: Logger, parent?: { readonly socket: string | null }) {
     this.#mount = mount;
     this.#log = log;
     if (parent === undefined) {
@@ -54,7 +54,7 @@ export class Supervisor {
     }
     if (parent.socket !== null)
       withSocketPath(parent.socket, (path) => {
-        for (const fd of [mount.device, mount.kept.fd]) sendDescriptor(path, fd);
+        for (const fd of [mount.device, mount.supervised.fd]) sendDescriptor(path, fd);
       });
     this.#watch(process.ppid);
     mount.onSupervisor(process.ppid);
@@ -62,7 +62,7 @@ export class Supervisor {
 
   #start(): void {
     this.#timer = null;
-    const { mountpoint, device, kept, onSupervisor } = this.#mount;
+    const { mountpoint, device, supervised, onSupervisor } = this.#mount;
     try {
       const { command, argv0 } = sameProgram();
       const child = Bun.spawn([...command, "mount-keeper", mountpoint], {
@@ -70,7 +70,7 @@ export class Supervisor {
         cwd: "/",
         detached: true,
         env: restartEnvironment(mountpoint),
-        stdio: ["pipe", "ignore", "inherit", device, kept.fd],
+        stdio: ["pipe", "ignore", "inherit", device, supervised.fd],
       });
       child.unref();
       this.#pid = child.pid;

@@ -62,9 +62,9 @@ export async function caseCollisions(
   const collisions = new Map<Name, OtherCase>();
   for (const [folded, entries] of Map.groupBy((await Array.fromAsync(source)).flat(), ({ name }) => foldCase(name))) {
     const present = stored.get(folded) ?? [];
-    const kept = entries.find(({ name }) => present.some((other) => other.name === name));
-    const first = kept ?? (entries[0] as ListedName);
-    if (kept === undefined && present[0] !== undefined) collisions.set(first.name, { ...present[0], isInSource: false });
+    const existing = entries.find(({ name }) => present.some((other) => other.name === name));
+    const first = existing ?? (entries[0] as ListedName);
+    if (existing === undefined && present[0] !== undefined) collisions.set(first.name, { ...present[0], isInSource: false });
     for (const entry of entries) if (entry !== first) collisions.set(entry.name, { ...first, isInSource: true });
   }
   return collisions;

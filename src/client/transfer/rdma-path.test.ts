@@ -14,7 +14,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { IS_LONG } from "#test/support/long.ts";
 import { RdmaPath } from "./rdma-path.ts";
-import { FABRIC_ADDRESS as ADDRESS, idOf, Kept, TEST_PROVIDERS as PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
+import { FABRIC_ADDRESS as ADDRESS, BufferSink, idOf, TEST_PROVIDERS as PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
 import type { RdmaSettings } from "./thread-fabric.ts";
 import { sumCounts } from "./transfer-counts.ts";
 
@@ -57,7 +57,7 @@ describe.each(PROVIDERS)("%s", (provider) => {
         [length - 128 * KIB, 128 * KIB],
         [Math.min(13, length - 128 * KIB), 128 * KIB],
       ] as const) {
-        const sink = new Kept(count);
+        const sink = new BufferSink(count);
         expect(await path.get(id, offset, sink, TIMEOUT_MS, false)).toBe(length);
         expect(sink.at).toBe(count);
         expect(Buffer.compare(sink.bytes, body.subarray(offset, offset + count))).toBe(0);
@@ -77,7 +77,7 @@ describe.each(PROVIDERS)("%s", (provider) => {
       path.connected();
       return (await Promise.all(bodies.map((body) => path.put(idOf(body), body, TIMEOUT_MS)))).every((response) => response !== null);
     }, "every transfer to use the fabric");
-    const sinks = bodies.slice(0, 13).map((body) => new Kept(body.length));
+    const sinks = bodies.slice(0, 13).map((body) => new BufferSink(body.length));
     await Promise.all(sinks.map((sink, i) => path.get(idOf(bodies[i] as Buffer), 0, sink, TIMEOUT_MS, false)));
     for (const [i, sink] of sinks.entries()) expect(Buffer.compare(sink.bytes, bodies[i] as Buffer)).toBe(0);
     expect(counts.get("fallbacks")).toBe(0);
@@ -90,12 +90,12 @@ describe.each(PROVIDERS)("%s", (provider) => {
     expect(await path.put(idOf(Buffer.from("x")), randomBytes(1_000), TIMEOUT_MS)).toBeNull();
     await close();
     expect(await path.put(idOf(Buffer.from("y")), randomBytes(1_000_000), TIMEOUT_MS)).toBeNull();
-    expect(await path.get(idOf(Buffer.from("y")), 0, new Kept(1_000_000), TIMEOUT_MS, false)).toBeNull();
+    expect(await path.get(idOf(Buffer.from("y")), 0, new BufferSink(1_000_000), TIMEOUT_MS, false)).toBeNull();
   });
 
   test("a node's error reaches the caller, and the path stays open", async () => {
     const { path, close } = await openPath(provider);
-    const missing = path.get(new Uint8Array(32), 0, new Kept(1_000_000), TIMEOUT_MS, false);
+    const missing = path.get(new Uint8Array(32), 0, new BufferSink(1_000_000), TIMEOUT_MS, false);
     await expect(missing).rejects.toMatchObject({ name: "NodeError", code: "not_found" });
     const body = randomBytes(200_000);
     expect(await path.put(idOf(body), body, TIMEOUT_MS)).not.toBeNull();
@@ -106,7 +106,7 @@ describe.each(PROVIDERS)("%s", (provider) => {
     const { path, said, counts, close } = await openPath(provider);
     const body = randomBytes(200_000);
     await path.put(idOf(body), body, TIMEOUT_MS);
-    expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS, false)).toBeNull();
+    expect(await path.get(idOf(body), 0, new BufferSink(body.length, true), TIMEOUT_MS, false)).toBeNull();
     expect(path.isOpen).toBeFalse();
     expect(sumCounts([counts])).toMatchObject({ fallbacks: 1, openPaths: 0 });
     expect(said.at(-1)).toContain("bodies go by TLS for 1 s");
@@ -169,7 +169,7 @@ describe("with several candidates", () => {
     for (const provider of PROVIDERS) {
       await until(put, "a transfer");
       expect(said.at(-1)).toContain(`bodies go over the fabric ${provider}`);
-      expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS, false)).toBeNull();
+      expect(await path.get(idOf(body), 0, new BufferSink(body.length, true), TIMEOUT_MS, false)).toBeNull();
     }
     expect(said.at(-1)).toContain("bodies go by TLS for 1 s");
     await until(put, "a transfer");
@@ -181,7 +181,7 @@ describe("with several candidates", () => {
     const { path, said, body, put, close } = await open(PROVIDERS, { betterAfterMs: 500 });
     const uses = (provider: string | undefined) => said.at(-1)?.includes(`bodies go over the fabric ${provider} `) === true;
     await until(put, "a transfer");
-    expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS, false)).toBeNull();
+    expect(await path.get(idOf(body), 0, new BufferSink(body.length, true), TIMEOUT_MS, false)).toBeNull();
     await until(async () => (await put()) && uses(PROVIDERS[1]), "the second fabric");
     await until(async () => (await put()) && uses(ANY), "the first again");
     await close();
@@ -257,7 +257,7 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
     await more.close();
     const none = await node.client("acme");
     await expect(none.call("rdmaGet", get)).rejects.toMatchObject({ code: "fabric" });
-    const sink = new Kept(body.length);
+    const sink = new BufferSink(body.length);
     expect(await path.get(idOf(body), 0, sink, TIMEOUT_MS, false)).toBe(body.length);
     await close();
   });
@@ -267,7 +267,7 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
     const body = randomBytes(300_000);
     await path.put(idOf(body), body, TIMEOUT_MS);
     const stranger = await openPath(provider, 2, "stranger");
-    await expect(stranger.path.get(idOf(body), 0, new Kept(body.length), TIMEOUT_MS, false)).rejects.toBeInstanceOf(NodeError);
+    await expect(stranger.path.get(idOf(body), 0, new BufferSink(body.length), TIMEOUT_MS, false)).rejects.toBeInstanceOf(NodeError);
     await stranger.close();
     await close();
   });

@@ -10,7 +10,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import { SLOT_BYTES, slotsFor } from "./slot-memory.ts";
-import { FABRIC_ADDRESS, idOf, Kept, TEST_PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
+import { BufferSink, FABRIC_ADDRESS, idOf, TEST_PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
 
 const TIMEOUT_MS = 20_000;
 const BODY_BYTES = 200_000;
@@ -54,7 +54,7 @@ async function stored({ client }: Server, bytes = BODY_BYTES): Promise<Buffer> {
 
 /** Whether the fabric delivered the chunk. Its bytes must be right if so. */
 async function fetches({ path }: Server, body: Buffer): Promise<boolean> {
-  const sink = new Kept(body.length);
+  const sink = new BufferSink(body.length);
   if ((await path.get(idOf(body), 0, sink, TIMEOUT_MS, false)) === null) return false;
   expect(Buffer.compare(sink.bytes, body)).toBe(0);
   return true;
@@ -70,7 +70,7 @@ async function timeOut({ path }: Server, body: Buffer): Promise<() => Promise<un
     placing.then(ended.resolve, ended.resolve);
     return placing;
   });
-  expect(await path.get(idOf(body), 0, new Kept(body.length), 50, false)).toBeNull();
+  expect(await path.get(idOf(body), 0, new BufferSink(body.length), 50, false)).toBeNull();
   await until(() => RdmaPeer.prototype.place === place, "the node to have the request");
   return () => {
     gate.resolve();
@@ -84,7 +84,7 @@ describe.each(TEST_PROVIDERS)("%s", (provider) => {
     const [failing, sound] = thread.servers;
     const [first, second] = [await stored(failing), await stored(sound)];
     expect(await Promise.all([fetches(failing, first), fetches(sound, second)])).toEqual([true, true]);
-    expect(await failing.path.get(idOf(first), 0, new Kept(BODY_BYTES, true), TIMEOUT_MS, false)).toBeNull();
+    expect(await failing.path.get(idOf(first), 0, new BufferSink(BODY_BYTES, true), TIMEOUT_MS, false)).toBeNull();
     expect([failing.path.isOpen, sound.path.isOpen, await fetches(sound, second)]).toEqual([false, true, true]);
     expect(thread.said.at(-1)).toStartWith(`chunk server ${nodes[0]?.address}: bodies go by TLS for 1 s`);
     await until(() => fetches(failing, first), "the path to return");

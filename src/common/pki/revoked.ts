@@ -270,11 +270,11 @@ export class RevokedList {
     if (this.problem !== null) return;
     const path = join(this.#directory, REVOKED_FILE);
     const before = readFileSync(path);
-    const isKept = (line: string): boolean => !isSuperseded(line, this.#horizonMs);
+    const isCurrent = (line: string): boolean => !isSuperseded(line, this.#horizonMs);
     // Editors and the commands of earlier releases take no lock.
     const onlyIf = (): boolean => statSync(path).size === before.length;
-    if (!replaceFileSync(path, decodeText(before).split("\n").filter(isKept).join("\n"), { mode: "owned", onlyIf })) return;
-    for (const [name, line] of this.#lines) if (!isKept(line)) this.#lines.delete(name);
+    if (!replaceFileSync(path, decodeText(before).split("\n").filter(isCurrent).join("\n"), { mode: "owned", onlyIf })) return;
+    for (const [name, line] of this.#lines) if (!isCurrent(line)) this.#lines.delete(name);
     this.#changes++;
   }
 }

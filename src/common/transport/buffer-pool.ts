@@ -40,6 +40,6 @@ export function withSpare(bytes: Uint8Array, more: number): Uint8Array | null {
 export function giveBuffer(bytes: Uint8Array): void {
   if (!lent.delete(bytes.buffer)) return;
   const size = SIZES_BYTES.indexOf(bytes.buffer.byteLength);
-  const kept = free[size];
-  if (kept !== undefined && kept.length < (FREE_MAX[size] as number)) kept.push(bytes.buffer);
+  const spare = free[size];
+  if (spare !== undefined && spare.length < (FREE_MAX[size] as number)) spare.push(bytes.buffer);
 }

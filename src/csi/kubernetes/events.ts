@@ -10,7 +10,7 @@ import { type Metadata, pathOf } from "./objects.ts";
 const MESSAGE_MAX_LENGTH = 1_024;
 /** Leaves space for a suffix within the 253 characters of a name. */
 const NAME_PREFIX_LENGTH = 200;
-const COUNTS_KEPT = 4_096;
+const COUNTS_MAX = 4_096;
 
 export interface Notice {
   readonly type: "Normal" | "Warning";
@@ -22,7 +22,7 @@ export class Events {
   readonly #api: KubernetesApi;
   readonly #component: string;
   readonly #log: Logger;
-  readonly #counts = new GenerationCache<string, number>(COUNTS_KEPT);
+  readonly #counts = new GenerationCache<string, number>(COUNTS_MAX);
 
   constructor(api: KubernetesApi, component: string, log: Logger) {
     this.#api = api;

@@ -219,14 +219,14 @@ export class Volumes {
     }
     // The call may be for another PersistentVolume with this handle, whose pod must not get the earlier grant.
     if (known !== null && !known.isInline && !hasPods && !(await this.#hasGrant(known, ownGrant))) await this.#unmount(known);
-    const isKept = known !== null && isInUse(known);
-    const volume = isKept ? known : limits.admit(wanted, this.#others(id));
-    if (!isKept) {
+    const isReused = known !== null && isInUse(known);
+    const volume = isReused ? known : limits.admit(wanted, this.#others(id));
+    if (!isReused) {
       this.#requireUnknown(mountpoint);
       records.saveVolume(volume);
     }
     // The call may be for another PersistentVolume, so only its own pods renew the grant of a staged mount that has pods.
-    if (!isKept || volume.isInline) grants.useOwn(volume, ownGrant);
+    if (!isReused || volume.isInline) grants.useOwn(volume, ownGrant);
     this.#starting.add(id);
     try {
       return { volume, served: await this.#mounted(volume) };

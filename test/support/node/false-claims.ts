@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { RdmaPath } from "#client/transfer/rdma-path.ts";
-import { Kept, testThread, untilOpen } from "#client/transfer/testing/fabric.ts";
+import { BufferSink, testThread, untilOpen } from "#client/transfer/testing/fabric.ts";
 import { issueGrant } from "#common/pki/certificates.ts";
 import { issueForTenant, readCluster } from "#common/pki/cluster.ts";
 import { CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
@@ -216,7 +216,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
     test("[GRANT-1] a fabric delivers the chunks of the grant's namespaces, and no others", async () => {
       const [readable, secret] = [stored[0], stored[2 * NAMESPACES.indexOf("secret")]] as [Chunk, Chunk];
       for (const path of paths) {
-        const sink = new Kept(BODY_BYTES);
+        const sink = new BufferSink(BODY_BYTES);
         expect(await outcomeOf(path.get(secret.id, 0, sink, TIMEOUT_MS, false))).toBe("not_found");
         expect(await path.get(readable.id, 0, sink, TIMEOUT_MS, false)).toBe(BODY_BYTES);
         expect(Buffer.compare(sink.bytes, readable.body)).toBe(0);

@@ -17,7 +17,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 type Node = Pick<NodeClient, "call">;
 
 /** The capacity of the cache of key records. Each takes about 250 bytes, and the cache holds up to twice as many. */
-const RECORDS_KEPT = 8_192;
+const CACHED_RECORDS_MAX = 8_192;
 
 /** A session's deltas have ascending ids, so all of its writers share one count and take turns. */
 const numbering = new WeakMap<Node, { lastId: number; readonly turns: Serial }>();
@@ -86,7 +86,7 @@ export class ChunkKeyReader {
   readonly #node: Node;
   readonly #ring: KeyRing;
   /** The cached key records, by namespace and chunk id. They stay encrypted, so a wipe need not reach them. */
-  readonly #records = new GenerationCache<string, StoredRecord>(RECORDS_KEPT);
+  readonly #records = new GenerationCache<string, StoredRecord>(CACHED_RECORDS_MAX);
   /** The request of each namespace that is not sent yet. */
   readonly #lookups = new Map<string, Lookup>();
 

@@ -14,11 +14,11 @@ test("pinned cells are never evicted, and the least recently used cell is evicte
   arena.unpinAll(cells);
   expect(arena.availableCount).toBe(arena.cellCount);
   expect(arena.cachedCount).toBe(64);
-  const kept = arena.find("chunk", 5);
-  arena.pin(kept);
+  const pinned = arena.find("chunk", 5);
+  arena.pin(pinned);
   arena.find("chunk", 6);
   const others = arena.tryTake(arena.cellCount - 2) as number[];
-  expect(others).not.toContain(kept);
+  expect(others).not.toContain(pinned);
   expect(arena.find("chunk", 6)).toBeGreaterThanOrEqual(0);
   expect(arena.find("chunk", 7)).toBe(-1);
 });

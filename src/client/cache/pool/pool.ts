@@ -426,10 +426,10 @@ export class Pool {
     const isStillOurs = (): boolean => Bun.deepEquals(readPoolRecord(this.#lockFd), this.#record);
     await Bun.sleep(LOAN_POLL_MS);
     await pollUntil(() => !isStillOurs() || !isBeingAdopted(this.path), { everyMs: LOAN_POLL_MS });
-    const isKept = !isStillOurs();
-    if (isKept) this.leave();
+    const isAdopted = !isStillOurs();
+    if (isAdopted) this.leave();
     else this.#state = "open";
-    return isKept;
+    return isAdopted;
   }
 
   /** Stops using the pool. With `wipe`, overwrites and deletes it, unless it is borrowed or provisional. Does nothing after a handover. */

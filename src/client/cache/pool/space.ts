@@ -358,9 +358,9 @@ export class Space implements Disposable {
     this.#write();
   }
 
-  /** Returns the unused slab to the node's budget, except for up to `keptBytes`. @throws a system error */
-  trimInBackground(keptBytes: number): Promise<void> {
-    this.#free = Math.min(this.#free, keptBytes);
+  /** Returns the unused slab to the node's budget, except for up to `remainingBytes`. @throws a system error */
+  trimInBackground(remainingBytes: number): Promise<void> {
+    this.#free = Math.min(this.#free, remainingBytes);
     this.#unwrittenMax = this.#pending + this.#free;
     return this.#writeInBackground();
   }
@@ -382,9 +382,9 @@ export class Space implements Disposable {
   /** Returns freed bytes to the slab up to the recorded bound, and the rest to the node's budget. True: the file needs rewriting. */
   #keepOrReturn(bytes: number): boolean {
     this.#refusedUntil = 0;
-    const kept = Math.min(bytes, this.#unwrittenMax - this.#pending - this.#free);
-    this.#free += kept;
-    return kept < bytes;
+    const toSlab = Math.min(bytes, this.#unwrittenMax - this.#pending - this.#free);
+    this.#free += toSlab;
+    return toSlab < bytes;
   }
 
   /**

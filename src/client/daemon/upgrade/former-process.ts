@@ -3,7 +3,7 @@
 import type { FormerClient } from "#client/assembly/client-job.ts";
 import type { Filesystem } from "#client/fs/filesystem.ts";
 import type { MountLocks } from "#client/fs/locks/mount-locks.ts";
-import type { FormerSession } from "#client/supervisor/kept-memory.ts";
+import type { FormerSession } from "#client/supervisor/supervised-memory.ts";
 import type { BeginResponse, HandedState, HandOverResponse } from "./handover-messages.ts";
 
 export interface FormerProcess extends FormerClient {

@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import { KEPT_BARS_BYTES, KeptBars } from "#client/supervisor/kept-bars.ts";
+import { SUPERVISED_BARS_BYTES, SupervisedBars } from "#client/supervisor/supervised-bars.ts";
 import { KernelNames } from "./dentry-tracker.ts";
 
-function recording(keptMs = 60_000, notes = new KeptBars(new Uint8Array(KEPT_BARS_BYTES))) {
+function recording(ttlMs = 60_000, notes = new SupervisedBars(new Uint8Array(SUPERVISED_BARS_BYTES))) {
   const ended = [];
   const kernel = {
     endName: async (directory, name) => void ended.push(`${directory}/${name}`),
     endAttributes: async (directory) => void ended.push(`attributes of ${directory}`),
   };
-  return { names: new KernelNames(keptMs, kernel, null, notes), ended, notes };
+  return { names: new KernelNames(ttlMs, kernel, null, notes), ended, notes };
 }
 
 test("exactly the names cached from a directory are invalidated, once each", async () => {

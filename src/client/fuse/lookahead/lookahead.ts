@@ -18,7 +18,7 @@ const PERIOD_MS = 200;
  */
 const IMMUTABLE_PERIOD_MS = 1_000;
 /** Dentries must stay at least this long to be used. */
-const KEPT_MIN_MS = 1_000;
+const TTL_MIN_MS = 1_000;
 /** A directory is considered at every multiple of this many lookups. */
 const LOOKUPS_STEP = 8;
 /** A directory is listed once this fraction of its entries was looked up. */
@@ -63,7 +63,7 @@ export class Lookahead {
     const { vfs, names, nodeIds, lister } = this.#parts;
     const held = lister.isUsable ? (vfs.heldDirectory?.(directory) ?? null) : null;
     if (held === null || held.entries < ENTRIES_MIN || lookups < held.entries * LOOKED_UP_PART) return false;
-    if (!names.wouldKeep(directory, held.entries, KEPT_MIN_MS)) return false;
+    if (!names.wouldKeep(directory, held.entries, TTL_MIN_MS)) return false;
     const nodeId = swapRoot(directory, nodeIds.rootIno);
     lister.list(fileHandleOf(nodeId, directory === nodeIds.rootIno ? 0 : held.handleTag));
     return true;

@@ -57,8 +57,8 @@ export class DirectoryBuffer {
       // A zero node id means "no attributes given" here; for "." and ".." the kernel must not be given any.
       if (attr === null || name === "." || name === ".." || this.#pages.mayBeStale(ino)) bytes.fill(0, start, start + fuse_entry_out.SIZE);
       else {
-        const isKept = isHeld && this.#names.given(this.#directory, name, ino);
-        putEntry(words, start, attr, this.#settings, isKept);
+        const isCached = isHeld && this.#names.given(this.#directory, name, ino);
+        putEntry(words, start, attr, this.#settings, isCached);
         listedAfterMove(attr.movedFrom);
       }
     }

@@ -41,7 +41,7 @@ export async function untilOpen(path: RdmaPath): Promise<void> {
 }
 
 /** A sink that keeps its data. `finish` can be set to reject it. */
-export class Kept implements CheckedSink {
+export class BufferSink implements CheckedSink {
   readonly length: number;
   readonly bytes: Buffer;
   readonly #isWrong: boolean;

@@ -32,10 +32,10 @@ function without(environment: Environment, names: readonly string[], isUnwanted:
   const result = { ...environment };
   for (const name of names) {
     const entries = entriesOf(environment, name);
-    const kept = entries.filter((path) => !isUnwanted(path));
-    if (kept.length === entries.length) continue;
-    if (kept.every((path) => path === "")) delete result[name];
-    else result[name] = kept.join(":");
+    const remaining = entries.filter((path) => !isUnwanted(path));
+    if (remaining.length === entries.length) continue;
+    if (remaining.every((path) => path === "")) delete result[name];
+    else result[name] = remaining.join(":");
   }
   return result;
 }

@@ -8,7 +8,7 @@ import { parseHandle } from "../../volumes/handle.ts";
 
 /** A kubelet creates such pods itself, so they prove nothing. */
 const MIRROR_ANNOTATION = "kubernetes.io/config.mirror";
-const NAMES_KEPT = 4_096;
+const CACHED_NAMES_MAX = 4_096;
 
 export interface Use {
   readonly pod: Pod;
@@ -50,7 +50,7 @@ function allowsWrites({ spec }: PersistentVolume): boolean {
 export class VolumeUse {
   readonly #api: KubernetesApi;
   /** The PersistentVolumes that had each handle. This is only a hint, which saves listing them all. */
-  readonly #names = new GenerationCache<string, readonly string[]>(NAMES_KEPT);
+  readonly #names = new GenerationCache<string, readonly string[]>(CACHED_NAMES_MAX);
 
   constructor(api: KubernetesApi) {
     this.#api = api;

@@ -6,9 +6,9 @@ import { hasFinalizer, noticeStep, PROVISIONED_BY, type ProvisioningParts, type 
 export function reclaimStep(volume: PersistentVolume): Step | null {
   const { metadata, spec, status } = volume;
   if (spec.csi?.driver !== DRIVER_NAME) return null;
-  const isKept = spec.persistentVolumeReclaimPolicy !== "Delete";
+  const outlivesClaim = spec.persistentVolumeReclaimPolicy !== "Delete";
   if (metadata.annotations?.[PROVISIONED_BY] !== DRIVER_NAME) {
-    if (isKept || status?.phase !== "Released") return null;
+    if (outlivesClaim || status?.phase !== "Released") return null;
     const message = "the driver deletes no static volume; delete this PersistentVolume, and its data with: kiseki namespace delete";
     return noticeStep("PersistentVolume", metadata, { type: "Warning", reason: "VolumeFailedDelete", message });
   }
@@ -17,11 +17,11 @@ export function reclaimStep(volume: PersistentVolume): Step | null {
   const step = { operation: "reclaim", failureReason: "VolumeFailedDelete" };
   const { volumeHandle } = spec.csi;
   // The phase lags behind an administrator who removes the reference to use the volume again.
-  if (!isKept && status?.phase === "Released" && spec.claimRef?.uid !== undefined)
+  if (!outlivesClaim && status?.phase === "Released" && spec.claimRef?.uid !== undefined)
     return { ...step, run: (parts) => reclaim(parts, volume, volumeHandle) };
   // csi-provisioner removes the finalizer while the policy is Retain.
-  const lacksFinalizer = !isKept && status?.phase === "Bound" && !hasFinalizer(volume, VOLUME_FINALIZER);
-  if (!(isDeleting ? isKept || spec.claimRef?.uid === undefined : lacksFinalizer)) return null;
+  const lacksFinalizer = !outlivesClaim && status?.phase === "Bound" && !hasFinalizer(volume, VOLUME_FINALIZER);
+  if (!(isDeleting ? outlivesClaim || spec.claimRef?.uid === undefined : lacksFinalizer)) return null;
   return { ...step, run: ({ api }) => setFinalizer(api, pathOf("persistentvolumes", metadata), volume, VOLUME_FINALIZER, !isDeleting) };
 }
 

@@ -82,9 +82,9 @@ export class Copies {
   }
 
   /** Cuts off every copy into the volume, except the one with this grant. */
-  async fence({ node }: Session, volume: string, keptSerial?: string): Promise<void> {
+  async fence({ node }: Session, volume: string, sparedSerial?: string): Promise<void> {
     const grants = await listGrants(node, labelOf(volume));
-    const others = grants.filter(({ serial, isRevoked, expiresMs }) => serial !== keptSerial && !isRevoked && expiresMs > Date.now());
+    const others = grants.filter(({ serial, isRevoked, expiresMs }) => serial !== sparedSerial && !isRevoked && expiresMs > Date.now());
     const serials = others.map(({ serial }) => serial);
     await revokeGrants(node, serials);
   }

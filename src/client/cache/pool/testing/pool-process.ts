@@ -75,7 +75,7 @@ function requestHandover(poolPath: string, socket: string): Promise<void> {
 
 /** Writes and deletes files of many sizes until a line comes. Prints how many writes were refused, and done. */
 async function churn(pool: Pool, chance: Chance): Promise<void> {
-  const kept: { path: string; bytes: number }[] = [];
+  const files: { path: string; bytes: number }[] = [];
   const counts = { refused: 0, written: 0 };
   let stopped = false;
   resumeServing().then(() => {
@@ -88,11 +88,11 @@ async function churn(pool: Pool, chance: Chance): Promise<void> {
       const path = join(pool.filesPath, String(i));
       writeFileSync(path, Buffer.alloc(bytes, MARKER));
       pool.space.settle(bytes);
-      kept.push({ path, bytes });
+      files.push({ path, bytes });
       counts.written++;
     } else {
       counts.refused++;
-      for (const { path, bytes } of kept.splice(0, 1 + chance.below(kept.length + 1))) {
+      for (const { path, bytes } of files.splice(0, 1 + chance.below(files.length + 1))) {
         unlinkSync(path);
         pool.space.release(bytes);
       }

@@ -4,9 +4,9 @@ import type { BarNotes } from "#client/fuse/invalidate/name-expiries.ts";
 /** Each bar has a blocked call of its own, so a mount seldom has more than a few. */
 const BARS_MAX = 64;
 const SLOT_WORDS = 2;
-export const KEPT_BARS_BYTES = BARS_MAX * SLOT_WORDS * Float64Array.BYTES_PER_ELEMENT;
+export const SUPERVISED_BARS_BYTES = BARS_MAX * SLOT_WORDS * Float64Array.BYTES_PER_ELEMENT;
 
-export class KeptBars implements BarNotes {
+export class SupervisedBars implements BarNotes {
   readonly #words: Float64Array;
 
   constructor(memory: Uint8Array) {

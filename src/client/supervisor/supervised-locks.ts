@@ -4,9 +4,9 @@
  */
 import type { LockNotes, NotedLock, NotedLocks } from "#client/fs/posix/crash-notes.ts";
 import type { Position } from "#common/protocol/model/lock-ranges.ts";
-import { KeptText } from "./kept-text.ts";
+import { SupervisedText } from "./supervised-text.ts";
 
-/** The first word. Values below SLOTS belong to the KeptText with JSON of releases 0.1.0 and 0.2.0, which reads zeros as no locks. */
+/** The first word. Values below SLOTS belong to the SupervisedText with JSON of releases 0.1.0 and 0.2.0, which reads zeros as no locks. */
 const State = { SLOTS: 2, INCOMPLETE: 3 } as const;
 /** The second word: the end of the slots that were ever used. */
 const END_AT = 4;
@@ -20,7 +20,7 @@ const Flag = { DELEGATION: 1, FLOCK: 2, RANGE: 4, EXCLUSIVE: 8 } as const;
 /** The entry of a lock that did not fit. */
 const NO_SLOT = 0;
 
-export class KeptLocks implements LockNotes {
+export class SupervisedLocks implements LockNotes {
   readonly #bytes: Buffer;
   readonly #namespaces: () => readonly string[];
   readonly #indexes = new Map<string, number>();
@@ -105,7 +105,7 @@ export class KeptLocks implements LockNotes {
     const bytes = this.#bytes;
     const state = bytes.readUInt32LE(0);
     if (state === State.INCOMPLETE) return null;
-    if (state !== State.SLOTS) return JSON.parse(new KeptText(bytes).read() || "[]", textAsBigint) as NotedLocks[] | null;
+    if (state !== State.SLOTS) return JSON.parse(new SupervisedText(bytes).read() || "[]", textAsBigint) as NotedLocks[] | null;
     const names = this.#namespaces();
     const files = new Map<string, { ns: string; number: number; isDelegated: boolean; locks: NotedLock[] }>();
     for (let at = SLOT_BYTES; at < bytes.readUInt32LE(END_AT); at += SLOT_BYTES) {
@@ -143,7 +143,7 @@ export class KeptLocks implements LockNotes {
   #clear(state: number): void {
     const bytes = this.#bytes;
     const hasSlots = bytes.readUInt32LE(0) >= State.SLOTS;
-    const isEmptyText = !hasSlots && new KeptText(bytes).read() === "";
+    const isEmptyText = !hasSlots && new SupervisedText(bytes).read() === "";
     const end = hasSlots ? bytes.readUInt32LE(END_AT) : isEmptyText ? SLOT_BYTES : bytes.length;
     bytes.writeUInt32LE(State.INCOMPLETE, 0);
     bytes.fill(0, END_AT, Math.max(SLOT_BYTES, end));

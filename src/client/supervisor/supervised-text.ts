@@ -3,7 +3,7 @@
 /** The index of the valid half, and the length of each half's text. */
 const HEADER_BYTES = 16;
 
-export class KeptText {
+export class SupervisedText {
   readonly #bytes: Buffer;
   readonly #half: number;
   #longest: number;

@@ -3,13 +3,13 @@
  * supervisor holds its descriptor, and reads only the header.
  *
  *     header    whether the mount has ended, and its process: descriptors.ts
- *     bars      the directories that path walks must not enter: kept-bars.ts
+ *     bars      the directories that path walks must not enter: supervised-bars.ts
  *     inodes    those that the kernel of a snapshot mount may cache: client/fuse/wire/known-inodes.ts
  *     settings  configuration, TLS identity and the kernel's INIT: JSON
  *     names     the open namespaces, by index: JSON
  *     known     the last seen state of the node's store, for rollback detection: JSON
  *     keys      the tenant's data keys, as raw bytes that can be wiped
- *     locks     the applications' locks: kept-locks.ts
+ *     locks     the applications' locks: supervised-locks.ts
  *     handles   open files and directories
  *     requests  FUSE requests in flight
  *     moved     node id generations: client/fuse/wire/node-ids.ts
@@ -38,11 +38,11 @@ import { LibcError } from "#ffi/libc/errors.ts";
 import { lockMemory } from "#ffi/libc/protect.ts";
 import { SharedMemory } from "#ffi/libc/shared-memory.ts";
 import { END, IS_OVER_AT, LISTENER_AT, MEMORY_NAME } from "./descriptors.ts";
-import { KEPT_BARS_BYTES, KeptBars } from "./kept-bars.ts";
-import { KeptLocks } from "./kept-locks.ts";
-import { KeptText } from "./kept-text.ts";
 import { REQUEST_TABLE_BYTES, RequestTable } from "./request-table.ts";
 import { SlotTable, slotTableBytes } from "./slot-table.ts";
+import { SUPERVISED_BARS_BYTES, SupervisedBars } from "./supervised-bars.ts";
+import { SupervisedLocks } from "./supervised-locks.ts";
+import { SupervisedText } from "./supervised-text.ts";
 
 /** Limit on recorded handles. Further ones fail with ESTALE after a crash. */
 const HANDLES_MAX = 262_144;
@@ -75,7 +75,7 @@ function pages(bytes: number): number {
 
 /** The end of the header's page. */
 const INODES_AT = SETTINGS_AT - KNOWN_INODES_BYTES;
-const BARS_AT = INODES_AT - KEPT_BARS_BYTES;
+const BARS_AT = INODES_AT - SUPERVISED_BARS_BYTES;
 
 const EPOCH_BYTES = 4;
 const KEY_BYTES = 32;
@@ -90,7 +90,7 @@ const IS_DIRECT = 8;
 const IS_APART = 16;
 const IS_FENCED = 32;
 
-export interface KeptSettings {
+export interface SupervisedSettings {
   readonly config: MountConfig;
   /** The KEK is needed once, by the first process. */
   readonly identity: Omit<Credentials, "kek">;
@@ -114,32 +114,32 @@ export interface FormerSession {
   readonly hasLocks: boolean;
 }
 
-export class KeptMemory implements CrashNotes, SessionNotes {
+export class SupervisedMemory implements CrashNotes, SessionNotes {
   readonly #memory: SharedMemory;
-  readonly #settings: KeptText;
-  readonly #known: KeptText;
-  readonly #names: KeptText;
-  readonly lockNotes: KeptLocks;
+  readonly #settings: SupervisedText;
+  readonly #known: SupervisedText;
+  readonly #names: SupervisedText;
+  readonly lockNotes: SupervisedLocks;
   readonly #handles: SlotTable;
   readonly #moved: SlotTable;
   readonly #lost: SlotTable;
   readonly requests: RequestTable;
   readonly knownInodes: Uint8Array;
-  readonly barNotes: KeptBars;
+  readonly barNotes: SupervisedBars;
   /** The memory of the journal (fs/journal). */
   readonly journal: Uint8Array;
   /** The latest argument of keepHeldPools(), which can come before the settings. */
-  #held: Pick<KeptSettings, "heldPools"> = {};
+  #held: Pick<SupervisedSettings, "heldPools"> = {};
 
   private constructor(memory: SharedMemory) {
     const { bytes } = memory;
     this.#memory = memory;
     this.knownInodes = bytes.subarray(INODES_AT, SETTINGS_AT);
-    this.barNotes = new KeptBars(bytes.subarray(BARS_AT, INODES_AT));
-    this.#settings = new KeptText(bytes.subarray(SETTINGS_AT, KNOWN_AT));
-    this.#known = new KeptText(bytes.subarray(KNOWN_AT, NAMES_AT));
-    this.#names = new KeptText(bytes.subarray(NAMES_AT, LOCKS_AT));
-    this.lockNotes = new KeptLocks(bytes.subarray(LOCKS_AT, KEYS_AT), () => this.#opened);
+    this.barNotes = new SupervisedBars(bytes.subarray(BARS_AT, INODES_AT));
+    this.#settings = new SupervisedText(bytes.subarray(SETTINGS_AT, KNOWN_AT));
+    this.#known = new SupervisedText(bytes.subarray(KNOWN_AT, NAMES_AT));
+    this.#names = new SupervisedText(bytes.subarray(NAMES_AT, LOCKS_AT));
+    this.lockNotes = new SupervisedLocks(bytes.subarray(LOCKS_AT, KEYS_AT), () => this.#opened);
     lockMemory(this.#keys);
     this.#handles = new SlotTable(bytes.subarray(HANDLES_AT, REQUESTS_AT));
     this.requests = new RequestTable(bytes.subarray(REQUESTS_AT, MOVED_AT));
@@ -149,8 +149,8 @@ export class KeptMemory implements CrashNotes, SessionNotes {
   }
 
   /** Allocates the memory of a new mount. @throws CommandError, LibcError */
-  static create(journalBytes: number): KeptMemory {
-    return new KeptMemory(allocate(JOURNAL_AT + journalBytes));
+  static create(journalBytes: number): SupervisedMemory {
+    return new SupervisedMemory(allocate(JOURNAL_AT + journalBytes));
   }
 
   /** Unmaps the memory without wiping it. */
@@ -159,22 +159,22 @@ export class KeptMemory implements CrashNotes, SessionNotes {
   }
 
   /** Maps a crashed process's memory, and takes ownership of `fd`. @throws LibcError */
-  static restore(fd: number): KeptMemory {
-    return new KeptMemory(SharedMemory.map(fd, fstatSync(fd).size));
+  static restore(fd: number): SupervisedMemory {
+    return new SupervisedMemory(SharedMemory.map(fd, fstatSync(fd).size));
   }
 
   /**
    * Allocates memory of the same size, which no supervisor watches. The function moves the notes there, once their process is dead.
    * @throws LibcError
    */
-  prepareMove(): () => KeptMemory {
+  prepareMove(): () => SupervisedMemory {
     const { bytes } = this.#memory;
     const target = allocate(bytes.length);
     return () => {
       target.bytes.set(bytes.subarray(SETTINGS_AT), SETTINGS_AT);
       bytes.fill(0, SETTINGS_AT);
       this.#memory.close();
-      return new KeptMemory(target);
+      return new SupervisedMemory(target);
     };
   }
 
@@ -188,15 +188,15 @@ export class KeptMemory implements CrashNotes, SessionNotes {
     return this.#memory.fd;
   }
 
-  get settings(): KeptSettings {
-    return JSON.parse(this.#settings.read()) as KeptSettings;
+  get settings(): SupervisedSettings {
+    return JSON.parse(this.#settings.read()) as SupervisedSettings;
   }
 
-  set settings(settings: KeptSettings) {
+  set settings(settings: SupervisedSettings) {
     if (!this.#settings.write(JSON.stringify({ ...settings, ...this.#held }))) throw new RangeError("the mount's settings exceed 512 KiB");
   }
 
-  /** Stores the TLS identity after a renewal. The first grant's sealed keys stay, because the kept keys open only those. */
+  /** Stores the TLS identity after a renewal. The first grant's sealed keys stay, because the keys in this memory open only those. */
   keepIdentity(tls: TlsIdentity): void {
     const { settings } = this;
     this.settings = { ...settings, identity: { ...settings.identity, ...tls } };

@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
 import { NAMESPACE_SPAN } from "#client/fs/inodes/namespace.ts";
 import { StoreMemory } from "#common/transport/rpc-client/rollback-detector.ts";
-import { KeptMemory } from "./kept-memory.ts";
+import { SupervisedMemory } from "./supervised-memory.ts";
 
 const [OLD, NEW, CLOSED, FENCED] = [NAMESPACE_SPAN + 2, NAMESPACE_SPAN + 3, NAMESPACE_SPAN + 4, NAMESPACE_SPAN + 5];
 
-function withCommits(): KeptMemory {
-  const kept = KeptMemory.create(0);
-  kept.namespaceOpened("n", 1);
-  kept.committed(OLD, 10);
-  kept.committed(NEW, 12);
-  kept.committed(CLOSED, 13);
-  kept.committed(CLOSED, 0);
-  kept.writeLost(FENCED, true);
-  return kept;
+function withCommits(): SupervisedMemory {
+  const supervised = SupervisedMemory.create(0);
+  supervised.namespaceOpened("n", 1);
+  supervised.committed(OLD, 10);
+  supervised.committed(NEW, 12);
+  supervised.committed(CLOSED, 13);
+  supervised.committed(CLOSED, 0);
+  supervised.writeLost(FENCED, true);
+  return supervised;
 }
 
 test("a new process detects that the node has lost a commit of the crashed one", () => {
@@ -29,11 +29,11 @@ test("a new process detects that the node has lost a commit of the crashed one",
 });
 
 test("only open files with a lost commit are fenced, and a commit lifts no fence", () => {
-  const kept = withCommits();
-  kept.committed(FENCED, 9);
-  kept.writeLost(NEW, false);
-  expect(kept.writesLost).toEqual(new Set([FENCED]));
-  expect(kept.tailLost("other", 0)).toBe(0);
-  expect(kept.tailLost("n", 10)).toBe(1);
-  expect(kept.writesLost).toEqual(new Set([FENCED, NEW]));
+  const supervised = withCommits();
+  supervised.committed(FENCED, 9);
+  supervised.writeLost(NEW, false);
+  expect(supervised.writesLost).toEqual(new Set([FENCED]));
+  expect(supervised.tailLost("other", 0)).toBe(0);
+  expect(supervised.tailLost("n", 10)).toBe(1);
+  expect(supervised.writesLost).toEqual(new Set([FENCED, NEW]));
 });

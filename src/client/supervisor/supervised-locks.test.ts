@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
 import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
-import { KeptLocks } from "./kept-locks.ts";
-import { KeptText } from "./kept-text.ts";
+import { SupervisedLocks } from "./supervised-locks.ts";
+import { SupervisedText } from "./supervised-text.ts";
 
 const names = () => ["", "a", "b"];
 const lock = { owner: "1z141z3.1z141z3", isExclusive: true, start: 5, end: END_OF_FILE, isFlock: false, handle: 2 ** 40, pid: 77 };
 
 test("the next process reads the locks and delegations that were not removed", () => {
   const bytes = Buffer.alloc(4_096);
-  expect(new KeptLocks(bytes, names).read()).toEqual([]);
-  const notes = new KeptLocks(bytes, names);
+  expect(new SupervisedLocks(bytes, names).read()).toEqual([]);
+  const notes = new SupervisedLocks(bytes, names);
   notes.remove(notes.add("a", 1, lock));
   notes.add("b", 9, null);
   notes.add("a", 9, lock);
-  expect(new KeptLocks(bytes, names).read()).toEqual([
+  expect(new SupervisedLocks(bytes, names).read()).toEqual([
     { ns: "b", number: 9, isDelegated: true, locks: [] },
     { ns: "a", number: 9, isDelegated: false, locks: [lock] },
   ]);
@@ -21,7 +21,7 @@ test("the next process reads the locks and delegations that were not removed", (
 
 test("the notes are invalid while a lock does not fit, or while they are rewritten", () => {
   const bytes = Buffer.alloc(2 * 56);
-  const notes = new KeptLocks(bytes, names);
+  const notes = new SupervisedLocks(bytes, names);
   notes.rewrite(() => {
     notes.add("a", 1, lock);
     expect(notes.read()).toBeNull();
@@ -34,8 +34,10 @@ test("the notes are invalid while a lock does not fit, or while they are rewritt
 
 test("the JSON of releases 0.1.0 and 0.2.0 is read, and replaced without a trace", () => {
   const bytes = Buffer.alloc(4_096);
-  new KeptText(bytes).write(JSON.stringify([{ ns: "a", number: 9, isDelegated: true, locks: [{ ...lock, end: `${END_OF_FILE}n` }] }]));
-  const notes = new KeptLocks(bytes, names);
+  new SupervisedText(bytes).write(
+    JSON.stringify([{ ns: "a", number: 9, isDelegated: true, locks: [{ ...lock, end: `${END_OF_FILE}n` }] }]),
+  );
+  const notes = new SupervisedLocks(bytes, names);
   expect(notes.read()).toEqual([{ ns: "a", number: 9, isDelegated: true, locks: [lock] }]);
   notes.rewrite(() => {});
   expect([notes.read(), bytes.includes(lock.owner)]).toEqual([[], false]);
