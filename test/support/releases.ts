@@ -4,7 +4,7 @@ import { existsSync, mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { run, runOk } from "./run.ts";
 
-const COMMITS = {
+export const COMMITS = {
   /** Data format 1, protocol 1. */
   c722b16: "c722b1694979059343490bb1e30defc3539a0bfc",
   /** Data format 2. */
