@@ -2,7 +2,9 @@
  * Resumes the work of a mount process that has died. The journal's batches go back into the write-behind queue, and its buffered writes
  * into this process's buffers. Replay can be repeated if it fails, or if this process dies too.
  */
+
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { NamespaceCache } from "./inodes/namespace.ts";
@@ -124,7 +126,7 @@ async function sendBatches(namespace: NamespaceCache, past: PastNamespace, tools
   const open = tools.openInos.filter((ino) => namespace.mountIno(namespace.numberOf(ino)) === ino).map((ino) => namespace.numberOf(ino));
   const needed = [ROOT_INO, ...open, ...past.bufferedFiles().map(({ number }) => number)];
   const isNeeded = (): boolean => shard.exclusiveStats === null || needed.some((number) => queue.isOutdatedOnNode(number));
-  await untilAccepted(tools, () => queue.flush().catch((error) => (isNeeded() ? Promise.reject(error) : undefined)));
+  await untilAccepted(tools, () => queue.flush().catch((error) => (isNeeded() ? Promise.reject(error) : discard(error))));
   return batches.flatMap(({ dropped }) => dropped);
 }
 

@@ -1,5 +1,6 @@
 /** Connects a namespace's write-behind queue to the rebase, and applies the outcome to the mount's caches. */
 
+import { discard } from "#common/discard.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { CrashJournal } from "../journal/journal.ts";
@@ -62,7 +63,7 @@ export class NamespaceRebaser implements BatchRebaser {
     if (copies.length > 0) this.#saveBuffered(copies);
     for (const number of dropped) this.#fence(number);
     for (const [number] of merged) namespace.drop(number);
-    namespace.leases.recall(numbers).catch(() => undefined);
+    namespace.leases.recall(numbers).catch(discard);
   }
 
   /** The buffered writes, by inode number. The journal has them both in a live mount and during replay. */

@@ -1,4 +1,5 @@
 /** Keeps locked files coherent: a lock's release publishes this mount's writes, and its grant shows those of other mounts. */
+import { discard } from "#common/discard.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { LockedContent } from "../locks/mount-locks.ts";
@@ -49,7 +50,9 @@ export class LockedFiles implements LockedContent {
   async giveUp(number: number): Promise<boolean> {
     // The node refuses the file's buffered changes only until the file is returned, so it must have seen them.
     if (this.#namespace.shard.isUnsent(number))
-      await this.#namespace.shard.flush().catch((error) => (error?.cause instanceof TransportError ? Promise.reject(error) : undefined));
+      await this.#namespace.shard
+        .flush()
+        .catch((error) => (error?.cause instanceof TransportError ? Promise.reject(error) : discard(error)));
     const inode = this.#namespace.peek(number);
     if (inode === undefined) return false;
     const wasDirty = await inode.locked(async () => {

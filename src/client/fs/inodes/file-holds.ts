@@ -3,6 +3,7 @@
  * an ordinary open sends nothing. A file is held explicitly once it has no lease: after a recall, after a reconnect, or when none was
  * granted.
  */
+import { discard } from "#common/discard.ts";
 import { LEASE_INOS_MAX, OPEN_FILES_DECLARED_MAX } from "#common/protocol/limits.ts";
 import type { Terms } from "#common/protocol/messages.ts";
 import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
@@ -61,7 +62,7 @@ export class FileHolds {
       for (const inode of open) this.#held.set(inode, null);
       if (open.length > 0) files.push({ ns: namespace.shard.name, inos: open.map(({ number }) => number) });
     }
-    await this.#node.call("fileDeclare", { files }).catch(() => undefined);
+    await this.#node.call("fileDeclare", { files }).catch(discard);
   }
 
   /** Whether the file is open, and only its lease tells the node so. */
@@ -97,13 +98,13 @@ export class FileHolds {
 
   /** The file's open count has reached 0. */
   closed(namespace: HeldNamespace, inode: Inode): void {
-    if (this.#held.has(inode)) this.#release(namespace, inode).catch(() => undefined);
+    if (this.#held.has(inode)) this.#release(namespace, inode).catch(discard);
   }
 
   async #release(namespace: HeldNamespace, inode: Inode): Promise<void> {
     // Writes that are still in flight would find the file freed.
     if (inode.isLocked) await inode.locked(async () => undefined);
-    if (inode.stored.nlink === 0) await namespace.shard.flush().catch(() => undefined);
+    if (inode.stored.nlink === 0) await namespace.shard.flush().catch(discard);
     if (inode.openCount > 0 || !this.#held.delete(inode) || !this.#canSend) return;
     await this.#node.call("fileRelease", { ns: namespace.shard.name, inos: [inode.number] });
   }

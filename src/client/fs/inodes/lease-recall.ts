@@ -4,6 +4,7 @@
  */
 
 import { withTimeout } from "#common/async/timeout.ts";
+import { discard } from "#common/discard.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { FsError } from "../posix/errno.ts";
 import type { KernelCache } from "../posix/vfs.ts";
@@ -77,7 +78,7 @@ export class LeaseRecall {
       if (mayRenew) waits.push(this.#renew(inode));
       else if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
     }
-    await Promise.all([this.#cache.holds?.recalled(this.#cache, numbers), Promise.allSettled(waits)]);
+    await Promise.all([this.#cache.holds?.recalled(this.#cache, numbers), ...waits.map((wait) => wait.catch(discard))]);
   }
 
   #mayRenew(inode: Inode): boolean {
@@ -90,7 +91,7 @@ export class LeaseRecall {
   /** Leases an open file again after a reclaim. The kernel keeps its pages only if that succeeds, and the file has not changed. */
   async #renew(inode: Inode): Promise<void> {
     const { version } = inode;
-    await this.#cache.fetchAgain(inode.number).catch(() => undefined);
+    await this.#cache.fetchAgain(inode.number).catch(discard);
     if (!inode.isLeased || inode.isStale || inode.version !== version) await this.#cache.kernel?.invalidateInode(inode.ino);
   }
 
@@ -136,7 +137,7 @@ export class LeaseRecall {
       if (inode === undefined) continue;
       inode.markStale();
       this.#cache.invalidate(inode);
-      this.#cache.kernel?.endNames(inode.ino).catch(() => undefined);
+      this.#cache.kernel?.endNames(inode.ino).catch(discard);
     }
   }
 
@@ -147,7 +148,7 @@ export class LeaseRecall {
 
   async #flushBatches(numbers: readonly number[]): Promise<void> {
     // A failed flush is reported to this mount's applications, now or later.
-    await this.#cache.shard.giveUpExclusive(numbers).catch(() => undefined);
+    await this.#cache.shard.giveUpExclusive(numbers).catch(discard);
   }
 
   /** Call it after a reconnect: recalls may have been lost. */
@@ -166,8 +167,8 @@ export class LeaseRecall {
 
   /** Reads of cached pages never come here. The fetch invalidates them if the file has changed, and renews its lease. */
   async #revalidatePages(inode: Inode): Promise<void> {
-    const fetched = await this.#cache.fetch(inode.number).catch(() => null);
-    if (fetched === null || fetched.isShared) this.#cache.invalidate(inode);
+    const fetched = await this.#cache.fetch(inode.number).catch(discard);
+    if (fetched === undefined || fetched.isShared) this.#cache.invalidate(inode);
   }
 
   /**
@@ -176,7 +177,7 @@ export class LeaseRecall {
    */
   tailLost(survivedSeq: number): Inode[] {
     for (const inode of this.#table.values()) inode.tailLost(survivedSeq);
-    this.wipe().catch(() => undefined);
+    this.wipe().catch(discard);
     return [...this.#table.values()].filter(({ isWriteLost }) => isWriteLost);
   }
 
@@ -196,7 +197,7 @@ export class LeaseRecall {
       inode.wipe();
       if (!inode.isPinned && inode.number !== ROOT_INO) this.#table.drop(inode.number);
     }
-    await Promise.allSettled(waits);
+    await Promise.all(waits.map((wait) => wait.catch(discard)));
     this.#cache.kernel?.forgetRequests();
   }
 }

@@ -1,4 +1,5 @@
 /** The cache's side of write-behind: ../shard/write-behind.ts reads cached inodes through it, and reports the outcome of each batch. */
+import { discard } from "#common/discard.ts";
 import type { Counters } from "#common/protocol/messages.ts";
 import { type Origin, originOf } from "../shard/origin.ts";
 import type { WriteBehindHost } from "../shard/write-behind.ts";
@@ -51,8 +52,8 @@ export class WriteBehindHooks implements WriteBehindHost {
       const inode = this.#table.get(number);
       if (inode?.isOrphan !== false) continue;
       inode.requireRevalidation();
-      if (inode.needsFlush) Promise.resolve(this.#cache.order.share([number])).catch(() => undefined);
-      this.#cache.holds?.secure(this.#cache, inode)?.catch(() => undefined);
+      if (inode.needsFlush) Promise.resolve(this.#cache.order.share([number])).catch(discard);
+      this.#cache.holds?.secure(this.#cache, inode)?.catch(discard);
     }
   }
 }

@@ -3,6 +3,7 @@
  * are listed, so the node and the client work in parallel and the walk hits the cache.
  */
 
+import { discard } from "#common/discard.ts";
 import { requestNowMs } from "#common/process/request-clock.ts";
 import type { Directory } from "../inodes/directory.ts";
 import type { DirectoryUse } from "../inodes/directory-cache.ts";
@@ -75,7 +76,7 @@ export class DirectoryPrefetch {
       directories
         .prefetch(next)
         .then(() => withFiles && this.#siblings.startPass(namespace, next))
-        .catch(() => undefined);
+        .catch(discard);
     }
   }
 

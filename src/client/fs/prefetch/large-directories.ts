@@ -9,7 +9,9 @@
  *
  * Entries enter the cache as those of any listing do, with leases. So a wrong prediction costs only time.
  */
+
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Name } from "../posix/vfs.ts";
@@ -160,7 +162,7 @@ class LargeDirectory {
     const end = (): void => {
       this.#work = null;
     };
-    this.#work = work.then(end, end);
+    this.#work = work.finally(end).catch(discard);
     return this.#work;
   }
 

@@ -1,4 +1,5 @@
 /** Reads ahead of a file's runs, as far as ../read/runs.ts forecasts and the budget allows. It skips the bytes that have been read. */
+import { discard } from "#common/discard.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
@@ -34,7 +35,7 @@ export class StreamPrefetch {
     namespace.trimContents();
     loadRegionList(namespace, inode, [region])
       .then(() => this.#fill(inode, forecast, isDirect))
-      .catch(() => undefined)
+      .catch(discard)
       .finally(() => this.#waiting.delete(run));
   }
 

@@ -10,6 +10,7 @@ import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { ReadStats } from "#client/cache/read-stats.ts";
 import { TieredReads } from "#client/cache/tiered-reads.ts";
 import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { discard } from "#common/discard.ts";
 import { DiskStallError } from "#common/process/system/stall-watch.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "#common/protocol/limits.ts";
 import type { Segment } from "../inodes/segment.ts";
@@ -180,7 +181,8 @@ export class BlockFetcher {
     const fetches = runs.map(async (run) => {
       const done = this.#fetch(run, mode, true);
       for (const cell of run.cells) this.#isPrefetched[cell] = 1;
-      await done.catch(() => undefined);
+      // A response that is longer than its request fails with a RangeError.
+      await done.catch((error) => discard(error, RangeError));
       this.arena.unpinAll(run.cells);
       if (isDirect || !this.caches) this.#expireLater();
     });

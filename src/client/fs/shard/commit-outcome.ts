@@ -5,6 +5,7 @@
  *   the node refuses before it looks at the id   as when the first copy has used up the quota. A probe asks for the id alone.
  *   the node has forgotten the session           the delta's checks fail because of its own first copy. Its ciphertext in a record proves that.
  */
+import { discard } from "#common/discard.ts";
 import { NodeError, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
 import { INO_MAX } from "#common/protocol/limits.ts";
 import type { CommitResult, Delta, RequestOf } from "#common/protocol/messages.ts";
@@ -110,6 +111,7 @@ async function persist(watch: CommitWatch, query: () => Promise<number | null>):
       } catch (error) {
         if (error instanceof NodeError && error.code !== "io") return null;
         if (error instanceof TransportError && error.kind === "closed") throw error;
+        discard(error);
       }
       if (!isCounted) watch.unresolvedCommits++;
       isCounted = true;

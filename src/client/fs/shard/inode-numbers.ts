@@ -1,5 +1,7 @@
 /** Allocates inode numbers from ranges that the node grants, so that a create needs no round trip for its number. */
+
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 
 /** Numbers per grant. The next grant is requested when half are used. */
 const GRANT_COUNT = 8_192;
@@ -22,7 +24,7 @@ export class InodeNumbers {
     if (this.#end - this.#next < GRANT_COUNT / 2) {
       this.#granting ??= this.#grant();
       // A caller that needs the grant awaits it below, and sees the failure.
-      this.#granting.catch(() => undefined);
+      this.#granting.catch(discard);
     }
     if (this.#next < this.#end) return this.#next++;
     return (this.#granting ?? Promise.resolve()).then(() => this.next());

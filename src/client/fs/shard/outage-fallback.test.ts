@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { discard } from "#common/discard.ts";
 import { FsError } from "../posix/errno.ts";
 import { withOutageFallback } from "./outage-fallback.ts";
 
@@ -21,6 +22,6 @@ test("a request that fails after the outage began does not start the fallback a 
   outage.isOn = true;
   begin();
   request.reject(new FsError("EIO"));
-  await request.promise.catch(() => {});
+  await request.promise.catch(discard);
   expect([await result, fallbacks]).toEqual([1, 1]);
 });

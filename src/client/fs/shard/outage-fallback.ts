@@ -1,6 +1,7 @@
 /** Falls back to expired cached state while no node is reachable. */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Outage } from "./node-calls.ts";
 
@@ -30,7 +31,8 @@ export function withOutageFallback<T>(outage: Outage, request: () => Promise<T>,
       },
       (error: unknown) => {
         ignore();
-        if (outage.isOn && error instanceof FsError && error.code === "EIO") fallBack();
+        if (hasFallenBack) discard(error);
+        else if (outage.isOn && error instanceof FsError && error.code === "EIO") fallBack();
         else reject(error);
       },
     );

@@ -161,7 +161,7 @@ test("[SNAP-9] after random changes, the list accounts for every entry of both t
         () => mv(old(), fresh()),
         () => mv(old(), old(), RenameFlag.EXCHANGE),
         () => ln(old(), fresh()),
-        () => rm(old()).catch(() => rmdir(old())),
+        () => rm(old()).catch((error) => (error instanceof FsError ? rmdir(old()) : Promise.reject(error))),
         () => chmod(old(), pick([0o700, 0o755])),
       ]);
       await change().catch((error) => expect(error).toBeInstanceOf(FsError));

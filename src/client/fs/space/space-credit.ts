@@ -5,6 +5,7 @@
  * The local figure never exceeds the node's: all data that leaves the buffers counts as used, even if it was discarded. Each request
  * restates the mount's need, which corrects the difference.
  */
+import { discard } from "#common/discard.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
@@ -70,7 +71,7 @@ export class SpaceCredit {
   used(): void {
     this.#usedAtMs = performance.now();
     if (this.#asking !== null || this.#lastSpare < AHEAD_MIN_BYTES || this.spare >= this.#lastSpare / 2) return;
-    this.#ask(0).catch(() => undefined);
+    this.#ask(0).catch(discard);
   }
 
   /** Records that a reservation has shrunk or was refused, so rest() can return the excess. */
@@ -98,19 +99,16 @@ export class SpaceCredit {
     const hasSurplus = this.#surplusSinceMs !== null && this.#surplusSinceMs <= dueMs && this.spare > 0;
     if (!isIdle && !hasSurplus) return;
     this.#surplusSinceMs = null;
-    this.#set(0).then(
-      () => {
-        // A write or a release during the request leaves more to return.
-        if (isIdle && this.#asking === null && this.#usedAtMs <= dueMs) this.#mayHold = false;
-      },
-      () => undefined,
-    );
+    this.#set(0).then(() => {
+      // A write or a release during the request leaves more to return.
+      if (isIdle && this.#asking === null && this.#usedAtMs <= dueMs) this.#mayHold = false;
+    }, discard);
   }
 
   /** Restates the credit on a new connection. A restarted node has forgotten it, and grants no more until every mount has done so. */
   declare(): void {
     // A request in flight is resent, and restates the credit itself.
-    if (this.#asking === null) this.#set(Math.max(0, this.spare)).catch(() => undefined);
+    if (this.#asking === null) this.#set(Math.max(0, this.spare)).catch(discard);
   }
 
   /** Concurrent requests are serialized. */
@@ -148,7 +146,7 @@ export class SpaceCredit {
     const asking = work().finally(() => {
       this.#asking = null;
     });
-    this.#asking = asking.catch(() => undefined);
+    this.#asking = asking.catch(discard);
     await asking;
   }
 

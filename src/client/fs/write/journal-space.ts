@@ -2,6 +2,7 @@
  * Frees journal space for writers. Concurrent writers interleave their entries, so all files are flushed together, when about half of
  * the journal is full. If the writers fill the other half meanwhile, its uploads start too, and all of the journal is in flight.
  */
+import { discard } from "#common/discard.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { type DirtyLayer, STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
 import { Inode } from "../inodes/inode.ts";
@@ -53,7 +54,7 @@ export class JournalSpace {
     const hasSpace = journal.hasSpaceFor(
       isStream ? Math.max(bytes, Math.min(STREAM_STEP_BYTES, journal.capacityBytes * STREAM_STEP_PART)) : bytes,
     );
-    if (this.#relief === null && journal.exceeds(fullBytes)) this.#relieve().catch(() => undefined);
+    if (this.#relief === null && journal.exceeds(fullBytes)) this.#relieve().catch(discard);
     return hasSpace;
   }
 
@@ -88,7 +89,7 @@ export class JournalSpace {
       if (!this.#hasSentAhead) return;
       this.#hasSentAhead = false;
       // Commit those bytes before the writers add others, whose upload would take another round trip.
-      this.#relieve().catch(() => undefined);
+      this.#relieve().catch(discard);
     });
     return this.#relief;
   }
@@ -100,7 +101,7 @@ export class JournalSpace {
     // Only the oldest file's failure concerns the waiting writers. Those of the other files are reported to their own writers.
     const flush = async (inode: Inode): Promise<void> => {
       if (inode === oldest) await (this.#flush(inode) ?? Bun.sleep(REST_MS));
-      else if (!inode.isLocked) await this.#flush(inode)?.catch(() => undefined);
+      else if (!inode.isLocked) await this.#flush(inode)?.catch(discard);
     };
     await flushEach([oldest, ...this.#files.filter((inode) => inode !== oldest)], flush);
   }

@@ -2,7 +2,9 @@
  * The node holds a chunk once for each put, and a delta ends one hold of each chunk that is new to one of its records. A put of bytes that the record has
  * already, or a second put of the same bytes, is surplus: its chunk is never collected unless the client releases it.
  */
+
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { discard } from "#common/discard.ts";
 import type { Segment, Source } from "../inodes/segment.ts";
 import type { ChunkSource, StoredMap } from "../records/composition.ts";
 import type { ExtentMap } from "../records/extent-map.ts";
@@ -42,11 +44,7 @@ export function releaseSurplusPuts(
     if (added.delete(key)) continue;
     if (segment.stored !== null) surplus.push(ref);
     // A release must not overtake its put.
-    else
-      unsent?.send().then(
-        () => release([ref]),
-        () => undefined,
-      );
+    else unsent?.send().then(() => release([ref]), discard);
   }
   if (surplus.length > 0) release(surplus);
 }

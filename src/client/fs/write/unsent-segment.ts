@@ -2,7 +2,9 @@
  * A segment that a record references before the owner holds its chunk (../shard/write-behind.ts). So close() need not wait for the node's
  * disk, or for the owner's response to a receipt.
  */
+
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { discard } from "#common/discard.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
@@ -33,7 +35,7 @@ export class UnsentSegment implements UnsentChunk {
   buffered(): void {
     this.#buffer.cache.unsent.set(this.segment, this);
     // The segment's batch retries, and reports the error to its waiters.
-    this.upload().catch(() => undefined);
+    this.upload().catch(discard);
   }
 
   upload(): Promise<unknown> {
@@ -52,6 +54,6 @@ export class UnsentSegment implements UnsentChunk {
   release(): void {
     const release = (): void => this.#buffer.release(this.segment);
     if (this.segment.upload === null) release();
-    else this.segment.upload.then(release, release);
+    else this.segment.upload.finally(release).catch(discard);
   }
 }
