@@ -1,10 +1,9 @@
 /** A delta whose first response is lost, against a real node. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { NodeError } from "#common/protocol/errors.ts";
+import { NodeError, type NodeErrorCode } from "#common/protocol/errors.ts";
 import type { Delta } from "#common/protocol/messages.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
-import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { changeLimits } from "#node/space/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
@@ -29,7 +28,7 @@ function creation(id: number, ino: number, parts: Partial<Delta> = {}): Delta {
 }
 
 /** Commits by `client` after a reconnect. `first` is what happened before it. */
-function resend(client: NodeClient, delta: Delta, first: () => Promise<unknown>, isSessionLost = false) {
+function resend(client: Pick<NodeCalls, "call">, delta: Delta, first: () => Promise<unknown>, isSessionLost = false) {
   const watch = { node: { connections: 1, lostSessions: 0 }, unresolvedCommits: 0 };
   const call: NodeCalls["call"] = async (op, request) => {
     if (watch.node.connections === 1) {
@@ -68,6 +67,14 @@ test("after an I/O error the node is asked whether it has applied the delta", as
     throw new NodeError("io");
   };
   expect(await resend(client, delta, failed)).toMatchObject({ ok: true, replayed: true });
+});
+
+test("[ATOMIC-7] a repeated delta has an unknown outcome if the node also refuses the question about it", async () => {
+  const refusing = (code: NodeErrorCode) => ({ call: () => Promise.reject(new NodeError(code)) });
+  const outcome = (code: NodeErrorCode, parts = {}) => resend(refusing(code), creation(1, 5, parts), async () => {});
+  expect(await outcome("no_space")).toBe("EIO");
+  expect(await outcome("no_space", { isBuffered: true })).toBe("no_space");
+  expect(await outcome("not_found")).toBe("not_found");
 });
 
 test("[ATOMIC-8] when the node has forgotten the session, a delta's own records prove that it was applied", async () => {

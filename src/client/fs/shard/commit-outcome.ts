@@ -6,7 +6,7 @@
  *   the node has forgotten the session           the delta's checks fail because of its own first copy. Its ciphertext in a record proves that.
  */
 import { discard } from "#common/discard.ts";
-import { NodeError, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
+import { NodeError, type NodeErrorCode, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
 import { INO_MAX } from "#common/protocol/limits.ts";
 import type { CommitResult, Delta, RequestOf } from "#common/protocol/messages.ts";
 import { inodeKey, isRegionKey } from "#common/protocol/model/record-keys.ts";
@@ -17,6 +17,8 @@ import type { NodeCalls } from "./node-calls.ts";
 const RETRY_MS = 1_000;
 /** Records read per request. Attributes and names are small; an extended attribute has at most 64 KiB. */
 const RECORDS_PER_READ = 16;
+/** Refusals that leave no outcome to ask for, as when the namespace or the tenant is gone. */
+const FINAL: ReadonlySet<NodeErrorCode> = new Set<NodeErrorCode>(["not_found", "key_revoked", "not_authorized", "bad_request"]);
 
 /** The mount's connection state (client/cache/lifecycle/node-wait.ts). */
 export interface CommitWatch {
@@ -45,8 +47,9 @@ export async function commitWithOutcome(calls: Calls, watch: CommitWatch, reques
   const isResent = delta.isBuffered || watch.node.connections !== connections;
   const isForgotten = watch.node.lostSessions > (delta.isBuffered ? 0 : lostSessions);
   let seq: number | null = null;
-  if (response instanceof NodeError && mayHideOutcome(response, delta, isResent)) seq = await persist(watch, () => probe(calls, request));
-  if (seq === null && isForgotten) seq = await persist(watch, () => findOwnRecord(calls, request));
+  if (response instanceof NodeError && mayHideOutcome(response, delta, isResent))
+    seq = await persist(watch, delta, () => probe(calls, request));
+  if (seq === null && isForgotten) seq = await persist(watch, delta, () => findOwnRecord(calls, request));
   if (seq !== null) {
     if (delta.durable) await syncApplied(calls, request.ns);
     return { response: { ok: true, seq, counters: [], leased: [], exclusive: [], replayed: true }, body: new Uint8Array() };
@@ -59,7 +62,7 @@ export async function commitWithOutcome(calls: Calls, watch: CommitWatch, reques
 }
 
 function mayHideOutcome({ code }: NodeError, { durable }: Delta, isResent: boolean): boolean {
-  if (code === "not_found" || code === "key_revoked" || code === "not_authorized" || code === "bad_request") return false;
+  if (FINAL.has(code)) return false;
   // After "io" the shard resends a durable delta as non-durable.
   return code === "io" ? !durable : isResent;
 }
@@ -101,15 +104,22 @@ async function syncApplied(calls: Calls, ns: string): Promise<void> {
   }
 }
 
-/** Repeats a query until the node responds. Also returns null if the namespace or the tenant is gone. */
-async function persist(watch: CommitWatch, query: () => Promise<number | null>): Promise<number | null> {
+/**
+ * Repeats a query until the node responds. Also returns null if the namespace or the tenant is gone.
+ * @throws FsError EIO if the node refuses the query, as after a restart on a full disk
+ */
+async function persist(watch: CommitWatch, { isBuffered }: Delta, query: () => Promise<number | null>): Promise<number | null> {
   let isCounted = false;
   try {
     for (;;) {
       try {
         return await query();
       } catch (error) {
-        if (error instanceof NodeError && error.code !== "io") return null;
+        if (error instanceof NodeError && error.code !== "io") {
+          // No caller takes a batch for undone: it is sent again under its id, or rebased.
+          if (isBuffered || FINAL.has(error.code)) return null;
+          throw new FsError("EIO", `the outcome of a change is unknown: ${error.message}`);
+        }
         if (error instanceof TransportError && error.kind === "closed") throw error;
         discard(error);
       }
