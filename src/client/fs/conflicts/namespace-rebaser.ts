@@ -50,11 +50,11 @@ export class NamespaceRebaser implements BatchRebaser {
     }
   }
 
-  rebased(batch: Batch, { touched, merged, kept, dropped, copies, affected, recovered, discarded }: RebaseOutcome): void {
+  rebased(batch: Batch, { touched, merged, surviving, dropped, copies, affected, recovered, discarded }: RebaseOutcome): void {
     const namespace = this.#namespace;
     const inos = affected.map((number) => namespace.mountIno(number));
     this.#tools.losses.add({ inos, recovered, discarded, isUnreported: recovered + discarded > 0 });
-    for (const number of kept) namespace.peek(number)?.markLinked();
+    for (const number of surviving) namespace.peek(number)?.markLinked();
     const numbers = [...new Set([...batch.change.numbers, ...touched])];
     for (const number of numbers) {
       const inode = namespace.peek(number);

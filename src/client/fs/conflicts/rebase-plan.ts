@@ -49,7 +49,7 @@ export interface PlanTools {
 export class RebasePlan {
   readonly conflicts: Conflict[] = [];
   /** Inodes that the batch deletes and the delta keeps. */
-  readonly kept: number[] = [];
+  readonly surviving: number[] = [];
   /** Directories that the delta creates below .kiseki/recovered. */
   readonly recoveredDirectories: number[] = [];
   readonly #intent: Intent;
@@ -112,7 +112,7 @@ export class RebasePlan {
 
   async #skip(inode: InodeIntent, stored: StoredInode | null): Promise<void> {
     const exists = stored !== null && stored.attributes.nlink > 0;
-    if (exists && inode.removed.length > 0) this.kept.push(inode.number);
+    if (exists && inode.removed.length > 0) this.surviving.push(inode.number);
     const wasDeletedHere = inode.isDeleted || inode.attributes?.nlink === 0;
     // A change of attributes means nothing once another mount has deleted the file.
     const matters = exists || (!wasDeletedHere && (inode.changesContent || inode.added.length > 0));
@@ -147,7 +147,7 @@ export class RebasePlan {
       this.#change.deletePrefixes.push(inodePrefix(number));
       return;
     }
-    if (attributes.nlink > 0 && (inode.isDeleted || inode.attributes?.nlink === 0)) this.kept.push(number);
+    if (attributes.nlink > 0 && (inode.isDeleted || inode.attributes?.nlink === 0)) this.surviving.push(number);
     if (losesLastName && inode.orphanPut !== null) this.#change.puts.push(inode.orphanPut);
     if (takesXattrs) this.#addRecords(inode.xattrs);
     if (takesContent) this.#addRecords(await this.#regionsOf(inode, stored));

@@ -17,11 +17,11 @@ export interface OpenFile extends LockHandle {
 }
 
 /** @throws FsError EIO: earlier writes were lost, and new ones must not hide that */
-export function requireKept(inode: Inode, isLostToHandle = false): void {
+export function requireNoLostWrites(inode: Inode, isLostToHandle = false): void {
   if (inode.isWriteLost || isLostToHandle) throw writesLostError(inode);
 }
 
 /** @throws FsError EIO */
-export function requireLocksKept({ lockState, inode }: OpenFile): void {
+export function requireNoLostLocks({ lockState, inode }: OpenFile): void {
   if (lockState === "lost") throw lockLostError(inode.ino);
 }

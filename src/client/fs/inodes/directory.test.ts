@@ -29,16 +29,16 @@ for (const isComplete of [false, true])
   test.each(Object.keys(REFUTATIONS))(`[OUTAGE-1] %s invalidates the name in an expired ${isComplete ? "listing" : "cache"}`, (kind) => {
     const memory = { entries: 0 };
     const directory = new Directory(memory);
-    for (const name of ["kept", "deleted"]) directory.learn(name, ENTRY, directory.changes);
+    for (const name of ["unchanged", "deleted"]) directory.learn(name, ENTRY, directory.changes);
     directory.learn("created", null, directory.changes);
     if (isComplete) directory.markComplete(1);
     directory.expire();
-    directory.seenEntry("kept", ENTRY);
+    directory.seenEntry("unchanged", ENTRY);
     expect(directory.findExpired("created")?.number).toBe(0);
 
     REFUTATIONS[kind](directory, "created", ENTRY);
     REFUTATIONS[kind](directory, "deleted", null);
-    expect(["kept", "created", "deleted"].map((name) => directory.findExpired(name))).toEqual([ENTRY, undefined, undefined]);
+    expect(["unchanged", "created", "deleted"].map((name) => directory.findExpired(name))).toEqual([ENTRY, undefined, undefined]);
     expect(directory.expiredEntries).toBeNull();
     expect(memory.entries).toBe(1);
   });

@@ -36,8 +36,8 @@ export class DirtyState {
   /** Undoes addPending(change). Writes that have arrived since keep their size and times. */
   undoPending(change: PendingAttributes, before: PendingAttributes | null): void {
     if (this.#pending === null) return;
-    const kept = Object.entries(this.#pending).filter(([key, value]) => change[key as keyof PendingAttributes] !== value);
-    this.#pending = { ...before, ...Object.fromEntries(kept) };
+    const remaining = Object.entries(this.#pending).filter(([key, value]) => change[key as keyof PendingAttributes] !== value);
+    this.#pending = { ...before, ...Object.fromEntries(remaining) };
   }
 
   /** A delta has committed `committed`, an earlier value of `pending`. */

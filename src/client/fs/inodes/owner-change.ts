@@ -41,19 +41,19 @@ export function unknownOwnerChange(): OwnerChange {
 /** Buffered attributes, ordered before another mount's change of the owner or group from `before` to `after`. */
 export function pendingAfterOwnerChange(pending: PendingAttributes, before: Ownership, after: Ownership): PendingAttributes {
   const { mode, uid, gid, ...rest } = pending;
-  const kept: PendingAttributes = rest;
-  if (uid !== undefined && after.uid === before.uid) kept.uid = uid;
-  if (gid !== undefined && after.gid === before.gid) kept.gid = gid;
-  if (mode !== undefined && after.mode === (before.mode & ~SET_ID)) kept.mode = mode & ~SET_ID;
-  return kept;
+  const surviving: PendingAttributes = rest;
+  if (uid !== undefined && after.uid === before.uid) surviving.uid = uid;
+  if (gid !== undefined && after.gid === before.gid) surviving.gid = gid;
+  if (mode !== undefined && after.mode === (before.mode & ~SET_ID)) surviving.mode = mode & ~SET_ID;
+  return surviving;
 }
 
 /** Buffered attributes, ordered before another mount's chmod. A write's clearing of set-id bits does not count as a chmod. */
 export function pendingAfterModeChange(pending: PendingAttributes, before: Ownership, after: Ownership): PendingAttributes {
   const { mode, ...rest } = pending;
   // This mount's own commit can be fetched before its response arrives, and a late write must still clear the bits.
-  const isKept = mode === undefined || mode === after.mode || ((before.mode ^ after.mode) & ~SET_ID) === 0;
-  if (isKept) return pending;
+  const survives = mode === undefined || mode === after.mode || ((before.mode ^ after.mode) & ~SET_ID) === 0;
+  if (survives) return pending;
   const cleared = before.mode & ~mode & after.mode & SET_ID;
   return cleared === 0 ? rest : { ...rest, mode: after.mode & ~cleared };
 }

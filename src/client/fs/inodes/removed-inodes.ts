@@ -10,10 +10,10 @@ import type { Inode } from "./inode.ts";
 /**
  * The removed inodes that are kept for all namespaces, some 1 KiB each; up to twice as many are held. The users of an older one get ESTALE.
  */
-const REMOVED_KEPT = new SharedCapacity(4_096);
+const REMOVED_CAPACITY = new SharedCapacity(4_096);
 
 export class RemovedInodes {
-  readonly #inodes = new GenerationCache<number, Inode>(REMOVED_KEPT);
+  readonly #inodes = new GenerationCache<number, Inode>(REMOVED_CAPACITY);
 
   /** The node no longer has the inode. */
   add(inode: Inode): void {

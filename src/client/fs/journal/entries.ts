@@ -265,12 +265,12 @@ export function decodeOrigins(encoded: unknown = []): [number, Origin][] {
   ]);
 }
 
-export function encodeOutcome({ touched, merged, kept, dropped, copies, affected, recovered, discarded }: RebaseOutcome): unknown[] {
-  return [touched, merged, kept, dropped, copies, affected, recovered, discarded];
+export function encodeOutcome({ touched, merged, surviving, dropped, copies, affected, recovered, discarded }: RebaseOutcome): unknown[] {
+  return [touched, merged, surviving, dropped, copies, affected, recovered, discarded];
 }
 
 export function decodeOutcome(encoded: unknown): RebaseOutcome {
-  const [touched, merged, kept, dropped, copies, affected, recovered, discarded] = encoded as [
+  const [touched, merged, surviving, dropped, copies, affected, recovered, discarded] = encoded as [
     number[],
     [number, number][],
     number[],
@@ -280,5 +280,5 @@ export function decodeOutcome(encoded: unknown): RebaseOutcome {
     number,
     number,
   ];
-  return { touched, merged, kept, dropped, copies, affected, recovered, discarded };
+  return { touched, merged, surviving, dropped, copies, affected, recovered, discarded };
 }

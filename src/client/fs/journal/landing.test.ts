@@ -22,21 +22,21 @@ function land(ring: Ring, length: number): Uint8Array | null {
 const step = fc.record({
   length: fc.oneof(fc.constant(LANDING_BYTES), fc.integer({ min: 2, max: LANDING_BYTES })),
   fate: fc.constantFrom("accepted", "refused", "split", "after another entry", "after a cache wipe"),
-  keptCount: fc.integer({ min: 0, max: 2 }),
+  unreleasedCount: fc.integer({ min: 0, max: 2 }),
 });
 
 test("whatever becomes of landed data, the next process finds exactly the committed entries", () => {
   fc.assert(
     fc.property(fc.array(step, { minLength: 20, maxLength: 30 }), (steps) => {
       const ring = new Ring(new Uint8Array(MEMORY_BYTES));
-      const kept: { position: number; sum: number }[] = [];
+      const unreleased: { position: number; sum: number }[] = [];
       const append = (data: Uint8Array, expected: Uint8Array): number => {
         const at = ring.beginWith(1, WRITE_HEAD_BYTES, data);
         ring.bytes.fill(0xff, at, at + WRITE_HEAD_BYTES);
-        kept.push({ position: ring.commit(), sum: Bun.hash.crc32(expected) });
+        unreleased.push({ position: ring.commit(), sum: Bun.hash.crc32(expected) });
         return at + WRITE_HEAD_BYTES;
       };
-      for (const { length, fate, keptCount } of steps) {
+      for (const { length, fate, unreleasedCount } of steps) {
         const landed = land(ring, length);
         const data = landed ?? new Uint8Array(length).fill(2);
         const original = data.slice();
@@ -48,9 +48,9 @@ test("whatever becomes of landed data, the next process finds exactly the commit
         const found = new Ring(ring.bytes.slice()).entries();
         expect(
           Array.from(found, ({ position, payload }) => ({ position, sum: Bun.hash.crc32(payload.subarray(WRITE_HEAD_BYTES)) })),
-        ).toEqual(kept);
-        while (kept.length > keptCount || ring.tail - (kept[0]?.position ?? ring.tail) > 3 * MIB) kept.shift();
-        ring.release(kept[0]?.position ?? ring.tail);
+        ).toEqual(unreleased);
+        while (unreleased.length > unreleasedCount || ring.tail - (unreleased[0]?.position ?? ring.tail) > 3 * MIB) unreleased.shift();
+        ring.release(unreleased[0]?.position ?? ring.tail);
       }
     }),
     { numRuns: 10 },

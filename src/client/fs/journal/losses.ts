@@ -4,13 +4,13 @@ import { FsError } from "../posix/errno.ts";
 /** The directory of recovered files, relative to the root of a namespace. */
 export const RECOVERED_PATH = ".kiseki/recovered";
 /** Unreported inodes that survive a restart. Beyond that, only the fsync of the mount's root reports a loss. */
-const KEPT_INODES_MAX = 1_020;
+const RECORDED_INODES_MAX = 1_020;
 /** Byte offsets of float64 values in the memory. */
 const AT_RECOVERED = 0;
 const AT_DISCARDED = 8;
 const AT_UNREPORTED = 16;
 const AT_INODES = 24;
-export const LOSSES_BYTES = AT_INODES + 8 * KEPT_INODES_MAX;
+export const LOSSES_BYTES = AT_INODES + 8 * RECORDED_INODES_MAX;
 
 export interface LossCounts {
   /** Files and directories that were saved under .kiseki/recovered. */

@@ -4,13 +4,13 @@ import { HEADER_BYTES, Ring } from "./ring.ts";
 
 const MEMORY_BYTES = 2 * HEADER_BYTES + 48;
 
-interface Kept {
+interface Entry {
   position: number;
   kind: number;
   text: string;
 }
 
-function contentOf(ring: Ring): Kept[] {
+function contentOf(ring: Ring): Entry[] {
   return [...ring.entries()].map(({ position, kind, payload }) => ({ position, kind, text: Buffer.from(payload).toString("latin1") }));
 }
 
@@ -34,11 +34,11 @@ test("a process killed at any store leaves all committed entries intact, even af
     fc.property(fc.array(step, { minLength: 1, maxLength: 60 }), (steps) => {
       const memory = new Uint8Array(MEMORY_BYTES);
       const ring = new Ring(memory);
-      let kept: Kept[] = [];
+      let remaining: Entry[] = [];
       for (const { length, kind, byte, release, seed } of steps) {
         while (!ring.hasSpaceFor(length)) {
-          kept.shift();
-          ring.release(kept[0]?.position ?? ring.tail);
+          remaining.shift();
+          ring.release(remaining[0]?.position ?? ring.tail);
         }
         const before = memory.slice();
         const tail = ring.tail;
@@ -48,14 +48,14 @@ test("a process killed at any store leaves all committed entries intact, even af
         // An entry that wrapped around is preceded by padding, which has its own mark.
         if (position === tail) {
           const left = torn(before, memory, at - 16, at + length + 32, (i) => ((i * 2_654_435_761) ^ seed) % 3 !== 0);
-          expect(contentOf(new Ring(left))).toEqual(kept);
+          expect(contentOf(new Ring(left))).toEqual(remaining);
         }
-        kept.push({ position, kind, text: String.fromCharCode(byte).repeat(length) });
-        expect(contentOf(new Ring(memory))).toEqual(kept);
+        remaining.push({ position, kind, text: String.fromCharCode(byte).repeat(length) });
+        expect(contentOf(new Ring(memory))).toEqual(remaining);
         if (release === 0) {
-          kept = kept.slice(Math.ceil(kept.length / 2));
-          ring.release(kept[0]?.position ?? ring.tail);
-          expect(contentOf(new Ring(memory))).toEqual(kept);
+          remaining = remaining.slice(Math.ceil(remaining.length / 2));
+          ring.release(remaining[0]?.position ?? ring.tail);
+          expect(contentOf(new Ring(memory))).toEqual(remaining);
         }
       }
     }),
@@ -91,9 +91,9 @@ test("released entries can be overwritten anywhere in the ring, and needed entri
     const position = ring.commit();
     ring.release(count % 5 === 0 ? ring.tail : position);
     ring.forget();
-    const kept = count % 5 === 0 ? 0 : 7_000;
-    expect(memory.subarray(HEADER_BYTES).filter((byte) => byte === 0xaa).length).toBe(kept);
-    expect(contentOf(new Ring(memory)).map(({ text }) => text.length)).toEqual(kept === 0 ? [] : [kept]);
+    const remaining = count % 5 === 0 ? 0 : 7_000;
+    expect(memory.subarray(HEADER_BYTES).filter((byte) => byte === 0xaa).length).toBe(remaining);
+    expect(contentOf(new Ring(memory)).map(({ text }) => text.length)).toEqual(remaining === 0 ? [] : [remaining]);
   }
 });
 

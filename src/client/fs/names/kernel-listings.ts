@@ -23,7 +23,7 @@ interface Listing {
 }
 
 export class KernelListings {
-  readonly #keptMs: number;
+  readonly #ttlMs: number;
   /** The state that was listed last. */
   readonly #listings = new WeakMap<Inode, Listing>();
   /**
@@ -34,9 +34,9 @@ export class KernelListings {
   /** Directories of which the kernel may have a listing; null: unknown. */
   #cached: Set<number> | null = new Set();
 
-  /** `keptMs`: the kernel's dentry timeout. A cached listing does not renew dentries, so it is filled again when they have expired. */
-  constructor(keptMs: number) {
-    this.#keptMs = keptMs;
+  /** `ttlMs`: the kernel's dentry timeout. A cached listing does not renew dentries, so it is filled again when they have expired. */
+  constructor(ttlMs: number) {
+    this.#ttlMs = ttlMs;
   }
 
   /** The mount's previous process may have let the kernel cache any directory. */
@@ -52,7 +52,7 @@ export class KernelListings {
     const { inode, volume } = handle;
     const listing = this.#listings.get(inode);
     this.#handles.set(handle, null);
-    if (this.#keptMs === 0 || listing === undefined || !isCurrent(handle, listing)) return "none";
+    if (this.#ttlMs === 0 || listing === undefined || !isCurrent(handle, listing)) return "none";
     if (listing.filledAtMs !== null) return this.#join(handle, listing);
     if (inode.openCount > 1) return "none";
     // Linux 6.9 to 6.12 keep the old pages even without FOPEN_KEEP_CACHE.
@@ -64,7 +64,7 @@ export class KernelListings {
   #join(handle: DirectoryHandle, listing: Listing): ListingCache {
     this.#handles.set(handle, listing);
     const nowMs = performance.now();
-    if (listing.filledAtMs !== null && nowMs - listing.filledAtMs < this.#keptMs) return "keep";
+    if (listing.filledAtMs !== null && nowMs - listing.filledAtMs < this.#ttlMs) return "keep";
     listing.filledAtMs = nowMs;
     return "refill";
   }

@@ -4,14 +4,14 @@ import { EntryRuns } from "./entry-runs.ts";
 const ENTRIES = 700_000;
 const anywhere = (): number => Math.floor(Math.random() * ENTRIES);
 
-/** Uses `count` entries, whose positions by name `positionOf` gives. The cache is emptied after every `keptFor` of them. */
-function costOf(count: number, positionOf: (i: number) => number, keptFor = count): { requests: number; fetched: number } {
+/** Uses `count` entries, whose positions by name `positionOf` gives. The cache is emptied after every `cachedFor` of them. */
+function costOf(count: number, positionOf: (i: number) => number, cachedFor = count): { requests: number; fetched: number } {
   const runs = new EntryRuns();
   const cached = new Set<number>();
   const cost = { requests: 0, fetched: 0 };
   for (let i = 0; i < count; i++) {
     const name = positionOf(i);
-    if (i % keptFor === 0) cached.clear();
+    if (i % cachedFor === 0) cached.clear();
     if (cached.has(name)) continue;
     const run = runs.miss({ listing: anywhere(), number: anywhere(), name });
     cost.requests++;

@@ -8,12 +8,12 @@ test("the newest names are found in both orders", async () => {
   await fc.assert(
     fc.asyncProperty(fc.uniqueArray(name, { maxLength: 70, size: "max" }), fc.nat(70), async (all, dropped) => {
       const entries = all.map((name, i) => ({ name, number: 2 ** 35 + ((i * 37) % 71) }));
-      const kept = entries.slice(dropped);
+      const remaining = entries.slice(dropped);
       const names = new ListedNames();
       for (const entry of entries) names.add(entry);
-      names.keepLast(kept.length);
+      names.keepLast(remaining.length);
       const sorted = await names.sort();
-      const byNumber = kept.toSorted((a, b) => a.number - b.number).map(({ name }) => name);
+      const byNumber = remaining.toSorted((a, b) => a.number - b.number).map(({ name }) => name);
       const byName = byNumber.toSorted();
       expect([sorted.between("name", 100, -100), sorted.between("number", 0, 100)]).toEqual([byName, byNumber]);
       for (const { name, number } of entries) {

@@ -224,12 +224,12 @@ export class BlockFetcher {
     for (const unsent of this.unsent.values()) if (wants.some(({ source }) => source.key === unsent.source.key)) await unsent.hold();
   }
 
-  /** Fills pinned cells. If `isKept`, other readers can join the fetch, and L1 then caches the blocks. The caller keeps its pins. */
-  #fetch(run: Run, { isDirect, isStream }: FetchMode, isKept: boolean): Promise<void> {
+  /** Fills pinned cells. If `isShared`, other readers can join the fetch, and L1 then caches the blocks. The caller keeps its pins. */
+  #fetch(run: Run, { isDirect, isStream }: FetchMode, isShared: boolean): Promise<void> {
     const { source, first, cells } = run;
     for (const cell of cells) this.#isPrefetched[cell] = 0;
     const read = this.#read(run, { isDirect, isStream });
-    if (!isKept) return read;
+    if (!isShared) return read;
     const key = cacheKey(source, isDirect);
     const fetches = this.#fetches.get(key) ?? [];
     const end = async (): Promise<void> => {

@@ -63,14 +63,14 @@ test("random reads over 10 TiB keep 32 MiB of extent maps, and lose only the old
 test.each([
   ["are evicted while the node has them", { isOrphan: true }, false],
   ["stay once the node has freed them", { isOrphan: true, isGone: true }, true],
-])("the maps of an open, deleted file %s, and leave space for those of other files", async (_name, state, isKept) => {
+])("the maps of an open, deleted file %s, and leave space for those of other files", async (_name, state, isCached) => {
   const { addFile, content, read } = openFile();
   const scratch = addFile(3, state).content;
   for (let region = 0; region < 8_000; region++) scratch.adoptStored(region, { map });
   const regions = Array.from({ length: 100 }, (_, region) => region);
   for (const region of regions) await read(region * REGION_BYTES, KIB);
   expect(regions.filter((region) => !content.isRegionKnown(region))).toEqual([]);
-  expect(scratch.isRegionKnown(0)).toBe(isKept);
+  expect(scratch.isRegionKnown(0)).toBe(isCached);
 });
 
 test.each([false, true])("an eviction during each request makes no call repeat one; mappable: %p", async (isMappable) => {

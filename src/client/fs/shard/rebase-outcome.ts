@@ -7,7 +7,7 @@ export interface RebaseOutcome {
   /** Directories that the batch created, and that are below .kiseki/recovered instead. The journal does not store them. */
   readonly recoveredDirectories?: readonly number[];
   /** Inodes that the batch deleted, and that still exist. */
-  readonly kept: readonly number[];
+  readonly surviving: readonly number[];
   /** Files whose content on the node is not the batch's. */
   readonly dropped: readonly number[];
   /** Some of the dropped files, each with its copy under .kiseki/recovered. */
@@ -22,7 +22,7 @@ export interface RebaseOutcome {
 export const NO_CONFLICTS: RebaseOutcome = {
   touched: [],
   merged: [],
-  kept: [],
+  surviving: [],
   dropped: [],
   copies: [],
   affected: [],

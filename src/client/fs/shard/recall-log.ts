@@ -5,13 +5,13 @@
 import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
 
 /** Inodes that all logs together track individually, about 40 bytes each; up to twice as many are held. */
-const INODES_KEPT = new SharedCapacity(32_768);
+const INODES_CAPACITY = new SharedCapacity(32_768);
 
 export class RecallLog {
   #now = 0;
   /** An inode that is not tracked counts as recalled at this time. */
   #floor = 0;
-  readonly #at = new GenerationCache<number, number>(INODES_KEPT, (times) => {
+  readonly #at = new GenerationCache<number, number>(INODES_CAPACITY, (times) => {
     for (const time of times) this.#floor = Math.max(this.#floor, time);
   });
 

@@ -14,7 +14,7 @@ import type { PlainPut, RegionPatch } from "./change.ts";
 import { SharedRegions } from "./shared-regions.ts";
 
 /** Chains of all namespaces, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */
-const CHAINS_KEPT = new SharedCapacity(1_024);
+const CHAINS_CAPACITY = new SharedCapacity(1_024);
 /** A reader decrypts each piece separately, in about 3 us. */
 const PIECES_MAX = 128;
 /** A patch that saves fewer bytes is not worth the longer record. */
@@ -42,7 +42,7 @@ export class RecordAppends {
   readonly shared = new SharedRegions();
   readonly #keys: NamespaceKeys;
   /** The chain of each file, by inode number. null: the chain is forgotten. */
-  readonly #chains = new GenerationCache<number, Chain | null>(CHAINS_KEPT);
+  readonly #chains = new GenerationCache<number, Chain | null>(CHAINS_CAPACITY);
 
   constructor(keys: NamespaceKeys) {
     this.#keys = keys;

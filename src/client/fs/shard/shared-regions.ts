@@ -8,10 +8,10 @@ import type { KnownRegion, Put } from "#common/protocol/messages.ts";
 import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 
 /** The records that are kept for all namespaces, at up to 64 KiB each. Up to twice as many are held. */
-const FILES_KEPT = new SharedCapacity(128);
+const FILES_CAPACITY = new SharedCapacity(128);
 const NOTHING: Uint8Array = new Uint8Array();
 
-interface KeptRegion {
+interface CachedRegion {
   readonly region: number;
   readonly value: Uint8Array;
   /** This mount appends to the file. */
@@ -19,10 +19,10 @@ interface KeptRegion {
 }
 
 export class SharedRegions {
-  readonly #kept = new GenerationCache<number, KeptRegion>(FILES_KEPT);
+  readonly #cached = new GenerationCache<number, CachedRegion>(FILES_CAPACITY);
 
   isLog(number: number): boolean {
-    return this.#kept.get(number)?.isLog === true;
+    return this.#cached.get(number)?.isLog === true;
   }
 
   /** `complete` makes the record's value from the response to `known`, and keeps it. */
@@ -31,13 +31,13 @@ export class SharedRegions {
     region: number,
     isLog: boolean,
   ): { known: KnownRegion; complete(omitted: number, rest?: Uint8Array): Uint8Array } {
-    const kept = this.#kept.get(number);
-    const before = kept?.region === region ? kept.value : NOTHING;
+    const cached = this.#cached.get(number);
+    const before = cached?.region === region ? cached.value : NOTHING;
     return {
       known: { region, bytes: before.length, tag: before.subarray(-TAG_BYTES) },
       complete: (omitted, rest = NOTHING) => {
         const value = Buffer.concat([before.subarray(0, omitted), rest]);
-        this.#kept.set(number, { region, value, isLog: isLog || this.isLog(number) });
+        this.#cached.set(number, { region, value, isLog: isLog || this.isLog(number) });
         return value;
       },
     };
@@ -46,10 +46,10 @@ export class SharedRegions {
   /** This mount has committed a region's record, or a piece that follows the one with the tag `after`. */
   stored({ key, value }: Put, after: Uint8Array | null): void {
     const number = inodeOfKey(key);
-    const kept = this.#kept.get(number);
-    if (kept?.region !== regionOfKey(key) || value.length > APPENDED_RECORD_MAX_BYTES) return;
-    if (after === null) this.#kept.set(number, { ...kept, value });
-    else if (Buffer.compare(kept.value.subarray(-TAG_BYTES), after) === 0)
-      this.#kept.set(number, { ...kept, value: Buffer.concat([kept.value, value]) });
+    const cached = this.#cached.get(number);
+    if (cached?.region !== regionOfKey(key) || value.length > APPENDED_RECORD_MAX_BYTES) return;
+    if (after === null) this.#cached.set(number, { ...cached, value });
+    else if (Buffer.compare(cached.value.subarray(-TAG_BYTES), after) === 0)
+      this.#cached.set(number, { ...cached, value: Buffer.concat([cached.value, value]) });
   }
 }

@@ -55,7 +55,7 @@ export class WaitingWrites {
     return Math.max(0, Math.floor((this.#bytes - OWN_BYTES) / MIB));
   }
 
-  #repay(keptCount: number): void {
-    for (const repay of this.#loans.splice(keptCount)) repay();
+  #repay(remainingCount: number): void {
+    for (const repay of this.#loans.splice(remainingCount)) repay();
   }
 }
