@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
 import type { Change } from "../shard/change.ts";
 import { CrashJournal, journalBytes } from "./journal.ts";
 
@@ -106,4 +107,21 @@ test("a journal that is too full for changes still has space for the outcomes of
   while (namespace.buffered({}, 1, { checks: [], puts: [put] }, [], (version) => version));
   for (let id = 1; id <= 1_000; id++) namespace.sent({ checks: [] }, id);
   expect(new CrashJournal(memory).past.get("n")?.deltas.size).toBe(1_000);
+});
+
+test("a holder of released entries is reported, but not a file whose flush began before its first entry", () => {
+  const lines: object[] = [];
+  logViolationsTo((fields) => lines.push(fields));
+  const journal = new CrashJournal(new Uint8Array(journalBytes(0)));
+  const namespace = journal.of("n");
+  const [file, change] = [{}, { checks: [] }];
+  namespace.sent(change, 1);
+  namespace.resolved(change, 1, true);
+  namespace.stored(file, 0, false);
+  journal.release(file);
+  expect(lines).toEqual([]);
+  journal.hold(file, 0);
+  journal.release(file);
+  expect(lines).toMatchObject([{ invariant: "journal", position: 0, head: namespace.position }]);
+  logViolationsTo(() => undefined);
 });

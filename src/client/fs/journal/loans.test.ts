@@ -1,8 +1,10 @@
 import { expect, test } from "bun:test";
 import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
 import { copyParts } from "#common/process/memory-parts.ts";
 import { Segment } from "../inodes/segment.ts";
 import { CrashJournal, journalBytes } from "./journal.ts";
+import { Loans } from "./loans.ts";
 
 const WRITE_BYTES = 100_000;
 const filled = (byte: number, length = WRITE_BYTES): Buffer => Buffer.alloc(length, byte);
@@ -101,4 +103,27 @@ test("a wipe during an upload leaves nothing to replay at once, and zeroes the b
   expect(new CrashJournal(new Uint8Array(memory)).past.size).toBe(0);
   expect(await finish()).toEqual(WRITTEN);
   expect(memory.equals(filled(0, memory.length))).toBe(true);
+});
+
+test("bytes that are lent during the upload are reported, and reach the cells", async () => {
+  const lines: object[] = [];
+  logViolationsTo((fields) => lines.push(fields));
+  const { journal, segment, startUpload } = borrow();
+  const finish = startUpload();
+  const data = filled(0xa3, 10);
+  segment.append(data, { data, position: journal.loans.firstPosition, loans: journal.loans });
+  await finish();
+  expect(Buffer.from(segment.copy(WRITTEN.length, data.length))).toEqual(data);
+  expect(lines).toMatchObject([{ invariant: "journal", at: WRITTEN.length }]);
+  logViolationsTo(() => undefined);
+});
+
+test("a loan of an older entry is reported, and still protects that entry", () => {
+  const lines: object[] = [];
+  logViolationsTo((fields) => lines.push(fields));
+  const loans = new Loans(() => {});
+  for (const position of [32, 16]) loans.begin(position, () => {}).add(0, WRITTEN);
+  expect(loans.firstPosition).toBe(16);
+  expect(lines).toMatchObject([{ invariant: "journal", position: 16, last: 32 }]);
+  logViolationsTo(() => undefined);
 });

@@ -4,6 +4,7 @@
  */
 
 import { ptr } from "bun:ffi";
+import { violated } from "#common/metrics/invariants.ts";
 import type { MemoryPart } from "#common/process/memory-parts.ts";
 import { QueueSet } from "#common/queue-map.ts";
 
@@ -40,6 +41,9 @@ export class Loan {
 
   add(at: number, data: Uint8Array): void {
     this.#parts.push({ at, data });
+    if (!this.#isWithWorker) return;
+    violated("journal", { rule: "a loan does not grow during its upload", at, length: data.length });
+    this.#store(at, data);
   }
 
   /** Copies the bytes on this thread. A Worker may be copying them too, which is harmless: a segment never changes during its upload. */
@@ -74,6 +78,7 @@ export class Loans {
   /** Each loan begins at the newest entry, so the set is ordered by position. */
   readonly #all = new QueueSet<Loan>();
   readonly #onNone: () => void;
+  #lastPosition = 0;
 
   /** @param onNone called whenever the last loan ends */
   constructor(onNone: () => void) {
@@ -90,6 +95,12 @@ export class Loans {
   }
 
   begin(position: number, store: Store): Loan {
+    if (position < this.#lastPosition) {
+      violated("journal", { rule: "loans begin in order", position, last: this.#lastPosition });
+      // They would hide this one from firstPosition.
+      this.recall();
+    }
+    this.#lastPosition = position;
     const loan: Loan = new Loan(position, store, () => {
       if (this.#all.delete(loan) && this.isEmpty) this.#onNone();
     });

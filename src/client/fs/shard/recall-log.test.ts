@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
 import { RecallLog } from "./recall-log.ts";
 
 test("a lease requested before its recall is void, and one requested after it is valid", () => {
@@ -35,4 +36,14 @@ test("a recall stays in force after those of another namespace have displaced it
   log.add([7]);
   other.add(Array.from({ length: 100_000 }, (_, i) => i));
   expect([log.allows(7, askedAt), log.allows(7, log.now)]).toEqual([false, true]);
+});
+
+test("a time from another log is reported, and grants no lease", () => {
+  const lines: object[] = [];
+  logViolationsTo((fields) => lines.push(fields));
+  const [log, other] = [new RecallLog(), new RecallLog()];
+  other.add([8]);
+  expect(log.allows(7, other.now)).toBe(false);
+  expect(lines).toMatchObject([{ invariant: "held leases", askedAt: 1, now: 0 }]);
+  logViolationsTo(() => undefined);
 });

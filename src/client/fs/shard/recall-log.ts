@@ -2,7 +2,9 @@
  * Records recent lease recalls. A recall can overtake the response that grants the lease, so a lease is valid only if no recall has arrived
  * since its request.
  */
+
 import { GenerationCache, SharedCapacity } from "#client/crypto/generation-cache.ts";
+import { violated } from "#common/metrics/invariants.ts";
 
 /** Inodes that all logs together track individually, about 40 bytes each; up to twice as many are held. */
 const INODES_CAPACITY = new SharedCapacity(32_768);
@@ -33,6 +35,8 @@ export class RecallLog {
 
   /** Whether a lease requested at `askedAt` is still valid when its response arrives. */
   allows(number: number, askedAt: number): boolean {
-    return (this.#at.get(number) ?? this.#floor) <= askedAt;
+    if (askedAt <= this.#now) return (this.#at.get(number) ?? this.#floor) <= askedAt;
+    violated("held leases", { rule: "a request's time is from the same log", askedAt, now: this.#now });
+    return false;
   }
 }
