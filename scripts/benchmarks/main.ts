@@ -12,7 +12,7 @@ import type { Table } from "./harness/scenario.ts";
 import { versionOf } from "./harness/version.ts";
 import { publish } from "./publish.ts";
 import { benchBandwidth } from "./scaling/bandwidth.ts";
-import { benchCluster } from "./scaling/cluster.ts";
+import { benchCluster, benchFailover } from "./scaling/cluster.ts";
 import { benchDeletion } from "./scaling/deletion.ts";
 import { benchIdleConnections } from "./scaling/idle-connections.ts";
 import { benchReaders } from "./scaling/readers.ts";
@@ -40,6 +40,7 @@ const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-cpu": benchServerCost,
   "scaling-deletion": benchDeletion,
   "scaling-cluster": benchCluster,
+  "scaling-failover": benchFailover,
   "scaling-connections": benchIdleConnections,
   "scaling-readers": benchReaders,
 };

@@ -3,14 +3,14 @@
  * The cluster has three nodes and three etcd members, which sync to disk. Chunks are in a directory. docs/reference/SCALING.md interprets
  * the numbers.
  *
- * It then measures etcd alone, which is the upper bound, and how long a create waits when the owner is killed or drained.
+ * It then measures etcd alone, which is the upper bound. A second benchmark measures how long a create waits when the owner is killed or drained.
  */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { etcdOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { BATCH_MAX_BYTES } from "#node/cluster/replication/tenant-log.ts";
 import { TestCluster } from "#test/support/cluster/test-cluster.ts";
-import { runOk, TestMount, TestNode, tempDirectory } from "#test/support/harness.ts";
+import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "#test/support/harness.ts";
 import { figure, markdownTable } from "../harness/report.ts";
 import { cpuMicroseconds } from "./cpu-time.ts";
 
@@ -32,6 +32,9 @@ const SMALL_ENTRY_BYTES = 1_024;
 /** Runs per kind of failover. Creates start a second before each failover, and last for the seconds given below. */
 const TAKEOVERS = 3;
 const TAKEOVER_SECONDS = "4";
+/** The options of `kiseki cluster init`: none, and those of the manual's examples. */
+const LEASES = { default: [], "--lease 10s": ["--lease", "10s"] };
+const ETCD = { members: 3, syncs: true } as const;
 
 interface Figures {
   readonly perSecond: number;
@@ -57,7 +60,8 @@ async function measure(
       await mount.unmount();
       mount = await TestMount.mount(node);
     }
-    const directory = await directoryFor(what === "stat" ? "create-16" : `${what}-${threads}`);
+    // One of 16 threads creates too few files: their stats can take less than a tick of CPU time.
+    const directory = await directoryFor(what === "stat" ? "create-1" : `${what}-${threads}`);
     await runOk("sync", ["-d", mount.path]);
     await Bun.sleep(SETTLE_MS);
     const known = { client: [mount.pid], ...(await processes()) };
@@ -103,13 +107,29 @@ async function pauses(program: string, cluster: TestCluster, remove: (owner: str
   return longest.join(", ");
 }
 
-export async function benchCluster(): Promise<string> {
+async function compileProgram(): Promise<string> {
   const program = join(tempDirectory("bench-"), "bench-cluster");
   await runOk("cc", ["-O2", "-pthread", "-o", program, join(import.meta.dir, "cluster.c")]);
+  return program;
+}
+
+export async function benchFailover(): Promise<string> {
+  const lines: string[][] = [];
+  for (const [lease, init] of Object.entries(LEASES)) {
+    const [program, cluster] = [await compileProgram(), await TestCluster.start({ etcd: ETCD, init })];
+    const killed = await pauses(program, cluster, (owner) => cluster.node(owner).kill());
+    lines.push([lease, killed, await pauses(program, cluster, (owner) => cluster.command("drain", owner))]);
+    await cleanUp();
+  }
+  return markdownTable(["lease", "longest create (wsync), owner killed, s", "owner drained, s"], lines);
+}
+
+export async function benchCluster(): Promise<string> {
+  const program = await compileProgram();
   const node = await TestNode.start();
   const alone = await measure(program, node, async () => ({ node: [node.pid] }));
   await node.stop();
-  const cluster = await TestCluster.start({ etcd: { members: 3, syncs: true } });
+  const cluster = await TestCluster.start({ etcd: ETCD });
   const together = await measure(program, cluster, async () => {
     const owner = await cluster.owner();
     const members = (await cluster.status())?.etcd ?? [];
@@ -132,7 +152,5 @@ export async function benchCluster(): Promise<string> {
   const report = [markdownTable(head, lines), ""];
   for (const bytes of [SMALL_ENTRY_BYTES, BATCH_MAX_BYTES])
     report.push(`etcd alone, values of ${bytes / 1_024} KiB: ${figure(await etcdAlone(cluster, bytes))} transactions/s`);
-  report.push(`longest create (wsync), owner killed: ${await pauses(program, cluster, (owner) => cluster.node(owner).kill())} s`);
-  report.push(`longest create (wsync), owner drained: ${await pauses(program, cluster, (owner) => cluster.command("drain", owner))} s`);
   return report.join("\n");
 }

@@ -39,6 +39,7 @@ function importOf(row: string, unit: "files/s" | "MiB/s", count: number, fileByt
 export const IMPORTS: Table = {
   name: "imports",
   subjects: [kisekiSubject("cp -a"), kisekiSubject("kiseki sync", { syncs: true })],
+  hasVariantFigures: true,
   scenarios: [
     importOf("import-4k", "files/s", 20_000, 4_096),
     importOf("import-110k", "files/s", 4_000, 110_000),
@@ -49,5 +50,6 @@ export const IMPORTS: Table = {
 export const S3_IMPORTS: Table = {
   name: "s3-imports",
   subjects: [kisekiOnS3("cp -a", STORE_LATENCY_MS), kisekiOnS3("kiseki sync", STORE_LATENCY_MS, { syncs: true })],
+  hasVariantFigures: true,
   scenarios: [importOf("s3-import-110k", "files/s", 2_000, 110_000)],
 };

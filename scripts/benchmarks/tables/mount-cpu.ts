@@ -91,6 +91,8 @@ function userEpochs(sample: Sample): Scenario {
         if (state === "staged") await filesystem.stage?.(sample);
         await measure(contender, `user-${sample}-${state}`, files, () => shell('"$@"', ...AS_USER, ...words));
       }
+      // The turn ends with a flush by root, which may not open a user's mount.
+      await filesystem.remount({ snapshot: true });
     }),
   };
 }

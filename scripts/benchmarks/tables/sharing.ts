@@ -65,5 +65,6 @@ const DISTANT = { hasRelay: true, serve: ["--chunk-servers", "0"] };
 export const SHARING: Table = {
   name: "sharing",
   subjects: [kisekiSubject("consistency=cto", { ...DISTANT, mount: ["consistency=cto"] }), kisekiSubject("kiseki", DISTANT)],
+  hasVariantFigures: true,
   scenarios: JOBS.map(scenarioOf),
 };
