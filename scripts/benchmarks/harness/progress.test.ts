@@ -8,11 +8,15 @@ const row = (name, unit, value, ...others) => ({
   against: Object.fromEntries(others.map((other) => [other, { ours: [other === "itself" ? value : 1] }])),
 });
 
-test("each binary gets the README's rows, and means that cover each of its speeds once and no cost", () => {
+test("each binary gets the README's rows, and means that cover each of its jobs once and no cost", () => {
   const general = [row("small-create", "files/s", 8, "old", "itself"), row("write", "MiB/s", 2, "old"), row("memory", "MiB", 50, "old")];
   const tables = [
     { name: "one", base: "ours", rows: general },
-    { name: "two", base: "ours", rows: [row("stat", "files/s", 0.5, "old")] },
+    {
+      name: "two",
+      base: "ours",
+      rows: [row("stat", "files/s", 0.5, "old"), { ...row("stat-tuned", "files/s", 9, "old"), isRepeat: true }],
+    },
   ];
   expect(
     progressOf(tables)

@@ -30,9 +30,9 @@ export interface Quartiles {
   readonly high: number;
 }
 
-/** Only the rows in which more is better. */
+/** The rows that count for a mean: those in which more is better, and each job only once. */
 export function speedsOf(table: Measured): Measured {
-  return { ...table, rows: table.rows.filter(({ unit }) => unit.endsWith("/s")) };
+  return { ...table, rows: table.rows.filter(({ unit, isRepeat = false }) => unit.endsWith("/s") && !isRepeat) };
 }
 
 export function quartilesOf(values: readonly number[] = []): Quartiles {

@@ -26,10 +26,14 @@ export function inOrder<T>(contenders: readonly T[], turn: number): readonly T[]
   return turn % 2 === 0 ? rotated : rotated.toReversed();
 }
 
+/** The turn of a round's nth timed step. Each pair of rounds has opposite orders in every step, and so has each pair of steps in a round. */
+export function turnOf(round: number, step: number): number {
+  return 2 * (Math.floor(round / 2) + Math.floor(step / 2)) + ((round + step) % 2);
+}
+
 function roundOf(contenders: readonly Contender[], number: number): Round {
   const all = contenders.map((contender) => ({ ...contender, number }));
-  // The nth step of each round continues the sequence of orders, so that every row sees all of them.
-  let turn = number;
+  let steps = 0;
   return {
     number,
     async together(step) {
@@ -37,7 +41,7 @@ function roundOf(contenders: readonly Contender[], number: number): Round {
       for (const outcome of await Promise.allSettled(all.map(step))) if (outcome.status === "rejected") throw outcome.reason;
     },
     async inTurn(step, bytes = 0) {
-      for (const contender of inOrder(all, turn++)) {
+      for (const contender of inOrder(all, turnOf(number, steps++))) {
         await settle();
         // The data is cached once by a server or the local disk, and once by the mount.
         if (bytes > 0) await touchMemory(2 * contender.scaled(bytes));

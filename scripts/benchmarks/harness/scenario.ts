@@ -16,6 +16,8 @@ export interface MountOptions {
   readonly asUser?: boolean;
   /** The next job's access, for a peer that must be tuned for each job. */
   readonly access?: Access;
+  /** The options that kiseki's manual recommends for the next job. */
+  readonly tuning?: readonly string[];
 }
 
 /** A `kiseki run` whose command has started, and waits. cleanUp() ends it. */
@@ -73,6 +75,8 @@ export interface Subject {
 export interface Row {
   readonly name: string;
   readonly unit: string;
+  /** The row repeats the job of another row with other options. The means leave it out, so that each job counts once. */
+  readonly isRepeat?: boolean;
 }
 
 /** One subject with one binary, in one round. */
@@ -101,7 +105,10 @@ export interface Scenario {
   readonly rows: readonly Row[];
   /** The scenario's subjects. Absent: all of the table's. */
   readonly subjects?: readonly Subject[];
-  /** The number of rounds, unless --rounds gives one. The README's rows get the most, and slow scenarios the fewest. */
+  /**
+   * The number of rounds, unless --rounds gives one. The README's rows get the most, and slow scenarios the fewest.
+   * A published speed needs an even number of turns. Otherwise its median is that of the more frequent order of the contenders.
+   */
   readonly rounds: number;
   /** Runs before the rounds. */
   prepare?(round: Round): Promise<void>;

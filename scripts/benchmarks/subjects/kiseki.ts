@@ -97,6 +97,7 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
     snapshot = false,
     coldServer = false,
     asUser = false,
+    tuning = [],
   }: MountOptions = {}): Promise<void> => {
     if (snapshot && !hasSnapshot)
       await runOk(binary, ["snapshot", "create", path, SNAPSHOT, "--credentials", connection.tenantCredentials], {
@@ -109,7 +110,7 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
     // After the node's start, so that the mount ends before it.
     detachAtEnd(path, () => kiseki("umount", path));
     cacheDir = join(cacheOnDisk ? home : memory, "cache");
-    const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
+    const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...tuning, ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
     await kiseki("mount", path, "--log-file", join(home, "mount.log"), "-o", options.join());
   };
   const stage = async (name: string): Promise<void> => void (await kiseki("stage", "--dataset", `/${name}`, "--cache-dir", cacheDir));

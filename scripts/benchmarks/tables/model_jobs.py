@@ -1,8 +1,10 @@
 """
 Runs one job of a language model. Arguments: DIRECTORY PERCENT JOB RANKS. Each rank is a process.
-Prints the seconds from their common start to the last one's end, the bytes that they used, and a checksum of what they read.
+Prints the seconds from their common start to the last one's end, the bytes that they used, a checksum of what they read,
+and the bytes of an Arrow file that the filesystem has delivered to the kernel.
 """
 
+import ctypes
 import json
 import math
 import mmap
@@ -25,6 +27,8 @@ SAMPLE_BYTES = 16384
 SAMPLES_PER_RANK = 32
 RANK_TENSORS = 8
 DIRECT_WRITES = 6
+# Ten round trips to the store, in which the kernel's read-ahead ends.
+READ_AHEAD_SECONDS = 0.2
 # The bytes that were used, and their checksum.
 Used = tuple[int, int]
 
@@ -32,6 +36,8 @@ directory, percent, job, ranks = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3
 context = multiprocessing.get_context("fork")
 barrier = context.Barrier(ranks)
 started = 0.0
+# The file stays mapped until its pages are counted, because opening it again may drop them.
+arrow_file: pa.Buffer | None = None
 
 
 def scaled(count: int) -> int:
@@ -106,8 +112,17 @@ def columns(_: int) -> Used:
 
 def open_arrow(_: int) -> Used:
     """It reads only the header of each batch, but all of the table counts as used."""
-    table = pa.ipc.open_stream(pa.memory_map(str(directory / "dataset.arrow"))).read_all()
+    global arrow_file
+    arrow_file = pa.memory_map(str(directory / "dataset.arrow")).read_buffer()
+    table = pa.ipc.open_stream(arrow_file).read_all()
     return table.get_total_buffer_size(), table.num_rows
+
+
+def cached_bytes(mapping: pa.Buffer) -> int:
+    time.sleep(READ_AHEAD_SECONDS)
+    pages = (ctypes.c_ubyte * math.ceil(mapping.size / mmap.PAGESIZE))()
+    assert ctypes.CDLL(None).mincore(ctypes.c_void_p(mapping.address), ctypes.c_size_t(mapping.size), pages) == 0
+    return mmap.PAGESIZE * sum(page & 1 for page in pages)
 
 
 def save(rank: int, sizes: list[int], flags: int) -> Used:
@@ -134,6 +149,7 @@ JOBS: dict[str, Callable[[int], Used]] = {
     "files-1.5m": lambda _: use(path.read_bytes() for path in sorted((directory / "clips").iterdir())),
     "samples-pread": lambda rank: use(samples(rank, False)),
     "samples-mmap": lambda rank: use(samples(rank, True)),
+    "samples-mmap-128k": lambda rank: use(samples(rank, True)),
     "parquet-columns": columns,
     "arrow-open": open_arrow,
     # A header before each tensor, as torch.save writes them.
@@ -142,13 +158,14 @@ JOBS: dict[str, Callable[[int], Used]] = {
 }
 
 
-def run(rank: int) -> tuple[float, float, Used]:
+def run(rank: int) -> tuple[float, float, Used, int]:
     start()
     used = JOBS[job](rank)
-    return started, time.monotonic(), used
+    ended = time.monotonic()
+    return started, ended, used, 0 if arrow_file is None else cached_bytes(arrow_file)
 
 
 with ProcessPoolExecutor(ranks, context) as processes:
-    starts, ends, parts = zip(*processes.map(run, range(ranks)))
+    starts, ends, parts, delivered = zip(*processes.map(run, range(ranks)))
 size, checksum = total(parts)
-print(json.dumps({"seconds": max(ends) - min(starts), "bytes": size, "checksum": checksum}))
+print(json.dumps({"seconds": max(ends) - min(starts), "bytes": size, "checksum": checksum, "delivered": sum(delivered)}))

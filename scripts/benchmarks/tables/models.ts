@@ -11,7 +11,7 @@ import { rcloneOnS3 } from "../subjects/rclone.ts";
 
 /** One for each GPU of a machine. */
 const RANKS = 8;
-const ROUNDS = 5;
+const ROUNDS = 6;
 /** The machine can look idle while read-ahead waits for the store, so a count of fetched bytes first waits for ten round trips. */
 const READ_AHEAD_MS = 10 * STORE_LATENCY_MS;
 
@@ -21,12 +21,18 @@ interface Job {
   readonly access: Access;
   /** It needs only parts of its files, so a second row has the store's bytes for each byte used. */
   readonly isSparse?: boolean;
+  /** It counts bytes that it never touches, so a further row has the bytes that the kernel has read for each byte used. */
+  readonly isLazy?: boolean;
+  /** It repeats another job, with these options for kiseki. */
+  readonly tuning?: readonly string[];
 }
 
 interface Outcome {
   readonly seconds: number;
   readonly bytes: number;
   readonly checksum: number;
+  /** The bytes of a lazy job's file that the page cache has afterwards. */
+  readonly delivered: number;
 }
 
 const READS: readonly Job[] = [
@@ -38,16 +44,18 @@ const READS: readonly Job[] = [
   { name: "files-1.5m", ranks: 1, access: "sequential" },
   { name: "samples-pread", ranks: RANKS, access: "random", isSparse: true },
   { name: "samples-mmap", ranks: RANKS, access: "random", isSparse: true },
+  { name: "samples-mmap-128k", ranks: RANKS, access: "random", isSparse: true, tuning: ["max_readahead=128K"] },
   { name: "parquet-columns", ranks: 1, access: "ranges", isSparse: true },
-  { name: "arrow-open", ranks: 1, access: "whole", isSparse: true },
+  { name: "arrow-open", ranks: 1, access: "whole", isSparse: true, isLazy: true },
 ];
 const WRITES: readonly Job[] = [
   { name: "save-ranks", ranks: RANKS, access: "sequential" },
   { name: "save-direct", ranks: 1, access: "sequential" },
 ];
 
-function rowsOfJob({ name, isSparse = false }: Job): Row[] {
-  return [...rowsOf("MiB/s", name), ...(isSparse ? rowsOf("bytes/byte", `${name}-fetched`) : [])];
+function rowsOfJob({ name, isSparse = false, isLazy = false, tuning }: Job): Row[] {
+  const counts = [...(isSparse ? [`${name}-fetched`] : []), ...(isLazy ? [`${name}-delivered`] : [])];
+  return [{ name, unit: "MiB/s", isRepeat: tuning !== undefined }, ...rowsOf("bytes/byte", ...counts)];
 }
 
 async function python(script: string, directory: string, { scaled }: Contender, ...words: string[]): Promise<string> {
@@ -61,8 +69,10 @@ async function runJob({ name, ranks }: Job, directory: string, contender: Conten
 
 /** Runs a job on new mounts and with cold servers. `check` gets each outcome, and the bytes that the store has transferred. */
 async function measure(job: Job, round: Round, check: (outcome: Outcome, storeBytes: number) => string | null): Promise<void> {
-  await round.together(({ filesystem }) => filesystem.remount({ access: job.access, coldServer: true }));
   await round.inTurn(async (contender) => {
+    // The remount is part of the turn, so that every job finds a mount and a node of the same age, whatever its place in the order.
+    await contender.filesystem.remount({ access: job.access, tuning: job.tuning ?? [], coldServer: true });
+    await settle();
     const { path, store } = contender.filesystem;
     if (store === undefined) throw new Error(`${path}: this filesystem has no object store`);
     store.reset();
@@ -70,6 +80,7 @@ async function measure(job: Job, round: Round, check: (outcome: Outcome, storeBy
     const fault = check(outcome, store.bytes());
     if (fault !== null) throw new Error(`${job.name} on ${path}: ${fault}`);
     contender.record(job.name, outcome.bytes / MIB / outcome.seconds);
+    if (job.isLazy === true) contender.record(`${job.name}-delivered`, outcome.delivered / outcome.bytes);
     if (job.isSparse !== true) return;
     // Read-ahead may still be running.
     await Bun.sleep(READ_AHEAD_MS);

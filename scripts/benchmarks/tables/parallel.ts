@@ -48,7 +48,7 @@ function onMounts(count: number): Scenario {
     rows: [FILE, DIRECTORY].flatMap((workload) =>
       rowsOf(workload.unit, ...PHASES.flat().flatMap((operation) => (workloadOf(operation) === workload ? [rowOf(operation)] : []))),
     ),
-    rounds: 7,
+    rounds: 8,
     prepare: (round) =>
       round.together(async ({ filesystem }) => {
         clients.set(filesystem, await clientsOf(filesystem, count));

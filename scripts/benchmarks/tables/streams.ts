@@ -8,7 +8,7 @@ import { kisekiOnS3, kisekiSubject, STORE_LATENCY_MS } from "../subjects/kiseki.
 import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
 const WRITE_MIB = 128;
-const ROUNDS = 5;
+const ROUNDS = 6;
 const READS = { "stream-read-cold": "stream", "stream-read-direct": "direct" } as const;
 
 const writes: Scenario = {

@@ -98,8 +98,8 @@ export const TRAINING: Table = {
   name: "training",
   subjects: [KISEKI_JOB, LOCAL_DISK, CEPH_FUSE, PASSTHROUGH],
   scenarios: [
-    stagedEpoch(TEXTS, 3),
-    stagedEpoch(PICTURES, 5),
+    stagedEpoch(TEXTS, 4),
+    stagedEpoch(PICTURES, 6),
     epochs(FEW_TEXTS, 8, wholeEpoch),
     epochs(PICTURES, 4, dividedEpoch),
     imports,

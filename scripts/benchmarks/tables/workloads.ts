@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { coldMounts, emptyPageCache } from "../harness/machine.ts";
-import { type Contender, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Contender, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { archiveOf } from "../harness/source-tree.ts";
 import { type Dataset, type LargeFile, onDataset, onFile, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
@@ -13,6 +13,8 @@ const PAGE_BYTES = 4_096;
 const STREAM_MIB = 128;
 /** A file of the size of L1, so that most reads of it come from L2. */
 const CACHED_MIB = 256;
+/** Four times kiseki's L1 of 256 MiB, and five times ceph-fuse's client_oc_size of 200 MiB, so that most random reads miss both. */
+const RANDOM_READ_MIB = 1_024;
 const RANDOM_READS = 1_024;
 /** The size of the file whose pages are each written once. */
 const RANDOM_WRITE_MIB = 8;
@@ -71,19 +73,23 @@ const coldFile: Scenario = {
   },
 };
 
+/** Writes a file, and reads it once on a new mount. */
+async function warmClients(round: Round, file: (contender: Contender) => LargeFile): Promise<void> {
+  await round.together(async (contender) => {
+    await onFile("write", file(contender));
+    await contender.filesystem.remount({ cacheOnDisk: true });
+  });
+  // This read fills L2, which skips blocks if its disk cannot keep up. So it runs alone.
+  await round.inTurn((contender) => onFile("stream", file(contender)));
+}
+
 const cachedOf = (contender: Contender): LargeFile => fileOf(contender, "cached", CACHED_MIB, 0);
 
 const cachedFile: Scenario = {
-  rows: [...rowsOf("MiB/s", "seq-read-client-warm", "mmap-read", "mmap-read-warm"), ...rowsOf("ops/s", "rand-read-4k")],
+  rows: rowsOf("MiB/s", "seq-read-client-warm", "mmap-read", "mmap-read-warm"),
   rounds: 8,
-  prepare: (round) =>
-    round.together(async (contender) => {
-      await onFile("write", cachedOf(contender));
-      await contender.filesystem.remount({ cacheOnDisk: true });
-    }),
+  prepare: (round) => warmClients(round, cachedOf),
   async round(round) {
-    // The first read fills L2, which skips blocks if its disk cannot keep up. So it runs alone.
-    if (round.number === 0) await round.inTurn((contender) => onFile("stream", cachedOf(contender)));
     await emptyPageCache();
     await round.inTurn((contender) => timeFile(contender, "seq-read-client-warm", "stream", cachedOf(contender)), CACHED_MIB * MIB);
     await emptyPageCache();
@@ -91,10 +97,20 @@ const cachedFile: Scenario = {
       await timeFile(contender, "mmap-read", "mmap", cachedOf(contender));
       await timeFile(contender, "mmap-read-warm", "mmap", cachedOf(contender));
     }, CACHED_MIB * MIB);
+  },
+};
+
+const sampledOf = (contender: Contender): LargeFile => fileOf(contender, "sampled", RANDOM_READ_MIB, 0);
+
+const randomReads: Scenario = {
+  rows: rowsOf("ops/s", "rand-read-4k"),
+  rounds: 8,
+  prepare: (round) => warmClients(round, sampledOf),
+  async round(round) {
     await emptyPageCache();
     await round.inTurn(async (contender) => {
       const reads = contender.scaled(RANDOM_READS);
-      contender.record("rand-read-4k", reads / (await onFile("random-read", cachedOf(contender), reads)));
+      contender.record("rand-read-4k", reads / (await onFile("random-read", sampledOf(contender), reads)));
     });
   },
 };
@@ -202,5 +218,5 @@ const appends: Scenario = {
 export const WORKLOADS: Table = {
   name: "workloads",
   subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, GOCRYPTFS, PASSTHROUGH],
-  scenarios: [writes, coldFile, cachedFile, smallCreates, smallChanges, smallReads, sourceTree, appends],
+  scenarios: [writes, coldFile, cachedFile, randomReads, smallCreates, smallChanges, smallReads, sourceTree, appends],
 };
