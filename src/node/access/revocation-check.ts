@@ -1,4 +1,6 @@
 /** Decides whether a client's certificate is revoked: by its serial number, or by its tenant's cutoff (common/pki/cutoff.ts). */
+
+import { discard } from "#common/discard.ts";
 import type { GrantRecords } from "#common/pki/grant-records.ts";
 import type { RevokedList } from "#common/pki/revoked.ts";
 import type { Peer } from "#common/transport/transport.ts";
@@ -34,8 +36,9 @@ export class RevocationCheck {
     if (!this.#revoked.cutoffs.covers(tenant, serial)) return false;
     try {
       return this.#records.get(tenant, serial.toLowerCase()) === null;
-    } catch {
+    } catch (error) {
       // An unreadable record proves nothing.
+      discard(error);
       return true;
     }
   }

@@ -1,4 +1,6 @@
 /** A store is listed in CHUNK_PARTS parts, and each part in pages: at 10^9 chunks a part has 4 million. */
+
+import { discard } from "#common/discard.ts";
 import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 
 /** Entries of a page at most. S3 returns no more. */
@@ -28,7 +30,7 @@ export async function* pagesOfParts<T>(
       for (const result of results) if (result.done !== true) yield result.value;
     }
   } finally {
-    await Promise.allSettled(open.map((pages) => pages.return?.()));
+    await Promise.all(open.map((pages) => pages.return?.().catch(discard)));
   }
 }
 

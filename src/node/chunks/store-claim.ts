@@ -14,6 +14,7 @@
 
 import { z } from "zod";
 import { parseJson } from "#common/config/syntax/text-file.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { positionSchema, type Timeline, timeOf } from "#node/datadir/timeline.ts";
 import type { StoreRecords } from "./store-records.ts";
@@ -45,7 +46,8 @@ export async function readClaim(records: StoreRecords, name = CLAIM): Promise<Cl
   const bytes = await records.get(name);
   try {
     return bytes === null ? null : parseJson(bytes, claimSchema);
-  } catch {
+  } catch (error) {
+    discard(error);
     return "corrupt";
   }
 }
@@ -223,6 +225,6 @@ export class StoreClaim {
       return Bun.deepEquals([...((await records.get(`probe-${name}`)) ?? [])], [...content]);
     };
     // Nothing depends on the deletion, which the store may refuse.
-    return probeExclusiveCreate(create, (name) => records.delete(`probe-${name}`).catch(() => undefined));
+    return probeExclusiveCreate(create, (name) => records.delete(`probe-${name}`).catch(discard));
   }
 }

@@ -1,5 +1,6 @@
 /** DIR/last-start.json tells commands where a stopped node has served, and whether the directory was copied since. */
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import type { DataDirectory } from "./data-directory.ts";
@@ -29,7 +30,8 @@ export function readLastStart(directory: DataDirectory): (LastStart & { readonly
   try {
     const start = readStateFile(directory.lastStart, lastStartSchema);
     return start && { instance: start.instance, address: start.address, isCopy: start.home !== homeOf(directory) };
-  } catch {
+  } catch (error) {
+    discard(error);
     return null;
   }
 }

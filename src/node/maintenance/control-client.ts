@@ -1,6 +1,7 @@
 /** A command's side of control-socket.ts. */
 import { existsSync, lstatSync, statSync } from "node:fs";
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
@@ -35,8 +36,8 @@ export async function askNode(directory: DataDirectory, path: string, init: BunF
 
 function send({ control }: DataDirectory, path: string, init: BunFetchRequestInit): Promise<Response | null> {
   const ask = (unix: string): Promise<Response> => fetch(`http://kiseki${path}`, { method: "POST", timeout: false, ...init, unix });
-  // A killed node leaves its socket behind.
-  return withSocketPath(control, ask).catch(() => null);
+  // A killed node leaves its socket behind. Bun reports a failed connection as a TypeError.
+  return withSocketPath(control, ask).catch((error: unknown) => discard(error, TypeError) ?? null);
 }
 
 /** A copy that is made of links, as by cp -al, has the socket of the original's node. @throws Error, one line */
@@ -68,7 +69,8 @@ export async function* jsonLines(body: ReadableStream<Uint8Array>): AsyncGenerat
       rest = lines.pop() ?? "";
       for (const line of lines) yield JSON.parse(line);
     }
-  } catch {
+  } catch (error) {
     // The caller knows whether the last line was due.
+    discard(error, TypeError);
   }
 }

@@ -17,6 +17,7 @@
 
 import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { networkOf } from "#common/process/system/network-namespace.ts";
@@ -175,7 +176,12 @@ class BackupSlot {
     const { collector, logger, directory } = this.#node;
     const events = new TransformStream<Uint8Array, Uint8Array>();
     const writer = events.writable.getWriter();
-    const send = (event: BackupEvent): void => void writer.write(Buffer.from(`${JSON.stringify(event)}\n`)).catch(() => this.end());
+    // A stream that the command has closed rejects with a TypeError.
+    const send = (event: BackupEvent): void =>
+      void writer.write(Buffer.from(`${JSON.stringify(event)}\n`)).catch((error: unknown) => {
+        discard(error, TypeError);
+        this.end();
+      });
     const release = collector.hold(() => {
       logger.error({}, "the disk is full: garbage collection resumes, and the running backup fails");
       send({ type: "diskFull" });
@@ -187,7 +193,7 @@ class BackupSlot {
       release();
       this.copied();
       removeSnapshot(directory);
-      writer.close().catch(() => undefined);
+      writer.close().catch((error: unknown) => discard(error, TypeError));
       this.#isTaken = false;
       logger.info({}, "backup ended");
     };

@@ -8,6 +8,7 @@ import { readFileSync } from "node:fs";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { z } from "zod";
 import { Serial } from "#common/async/serial.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { replaceFile } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -361,7 +362,8 @@ function newRound(begun: Date, ended: Date | null): ScrubState {
 function readState(path: string): ScrubState | null {
   try {
     return stateSchema.parse(JSON.parse(readFileSync(path, "utf8")));
-  } catch {
+  } catch (error) {
+    discard(error);
     return null;
   }
 }

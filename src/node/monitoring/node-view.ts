@@ -5,6 +5,7 @@
 
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { pushAll } from "#common/arrays.ts";
+import { discard } from "#common/discard.ts";
 import { mergeOperations, type OperationSnapshot } from "#common/metrics/operation-times.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { TEXT_MAX_LENGTH } from "#common/protocol/messages/common.ts";
@@ -79,7 +80,7 @@ function usageOf(tenant: Tenant): Usage | null {
   const unread = tenant.namespaces().filter(({ shard }) => shard.totals() === null);
   try {
     const usage = unread.length > READ_AT_ONCE_MAX ? null : tenant.usage();
-    if (usage instanceof Promise) usage.catch(() => undefined);
+    if (usage instanceof Promise) usage.catch(discard);
     else if (usage !== null) return usage;
   } catch (error) {
     // A corrupt namespace is reported as such, and must not hide the other numbers.
@@ -94,10 +95,10 @@ async function count(tenant: Tenant, unread: readonly Namespace[]): Promise<void
   counting.add(tenant);
   const { limited = [], rest = [] } = Object.groupBy(unread, (one) => (tenant.quotas.isLimited(one) ? "limited" : "rest"));
   for (const { shard } of [...limited, ...rest]) {
-    await Promise.try(() => shard.usage()).catch(() => undefined);
+    await Promise.try(() => shard.usage()).catch(discard);
     await nextTurn();
   }
-  await Promise.try(() => tenant.usage()).catch(() => undefined);
+  await Promise.try(() => tenant.usage()).catch(discard);
   counting.delete(tenant);
 }
 
@@ -161,6 +162,7 @@ function chunkSpaceOf({ tenants, probe }: ViewedNode): DiskSpace | null {
   } catch (error) {
     // A shared directory that has just gone: the next probe says so.
     if (probe === null) throw error;
+    discard(error);
   }
   return null;
 }
@@ -196,7 +198,7 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
   const { totalBytes, freeBytes } = diskOf(node);
   const own = tenant === null ? undefined : node.tenants.get(tenant);
   // Wait only for the caller's tenant: reading all shards could take too long. Report the rest even if one of them fails.
-  await Promise.resolve(own?.knownUsage()).catch(() => undefined);
+  await Promise.resolve(own?.knownUsage()).catch(discard);
   const numbers = tenant === null ? tenantNumbers(node) : own === undefined ? [] : [numbersOf(node, own)];
   const named = new Set(numbers.map((one) => one.tenant));
   const clients = lastingClients(node)

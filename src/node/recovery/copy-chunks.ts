@@ -1,6 +1,7 @@
 /** Copies one tenant's chunks into a target that may have some already. Backups, restores, moves and imports all use it. */
 import { forEachConcurrently } from "#common/async/concurrently.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 import { trailerFits } from "#node/chunks/trailer.ts";
 
 /**
@@ -53,7 +54,7 @@ export async function copyChunks(job: ChunkCopyJob): Promise<void> {
     const copy = copyAndReport(id.toHex()).finally(() => running.delete(copy));
     running.add(copy);
     return copy;
-  }).finally(() => Promise.allSettled(running));
+  }).finally(() => Promise.all([...running].map((copy) => copy.catch(discard))));
 }
 
 function ifIntact(stored: Uint8Array | null): Uint8Array | null {

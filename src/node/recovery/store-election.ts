@@ -11,6 +11,7 @@
  * A node then proposes only a store that shows the cluster's earlier use.
  */
 
+import { discard } from "#common/discard.ts";
 import { readClaim } from "#node/chunks/store-claim.ts";
 import { type CandidateStore, RECORDS } from "#node/chunks/store-records.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
@@ -56,7 +57,7 @@ export class StoreElection {
     }
     // After a failure the record stays, because etcd may still execute the proposal.
     if (await this.#timeline.proposeStoreMark({ record, creator: this.#creator })) return;
-    await records.delete(record).catch(() => undefined);
+    await records.delete(record).catch(discard);
     await this.check();
   }
 

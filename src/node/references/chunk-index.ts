@@ -10,6 +10,7 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { batchesOf } from "#common/async/batches.ts";
 import { Serial } from "#common/async/serial.ts";
+import { discard } from "#common/discard.ts";
 import { machineSize } from "#common/process/system/machine-size.ts";
 import type { EngineShard, Shard } from "#node/metadata/engine.ts";
 import { isCorruption } from "#node/metadata/tables/errors.ts";
@@ -200,7 +201,7 @@ export class ChunkIndex {
         // The shard may be deleted meanwhile. The lookups report any other failure.
         const ids: Uint8Array[] = await shard
           .chunkIds(after, STEP_CHUNKS)
-          .catch((error: unknown) => (isCorruption(error) ? Promise.reject(error) : []));
+          .catch((error: unknown) => (isCorruption(error) ? Promise.reject(error) : (discard(error) ?? [])));
         after = ids[STEP_CHUNKS - 1];
       }
     }
@@ -253,7 +254,8 @@ export class ChunkIndex {
     const scan: Scan = { after: new Uint8Array() };
     member.scan = scan;
     // Lookups keep asking an unreadable shard, and report its error.
-    scan.ended = this.#runScan(member, scan).catch(() => {
+    scan.ended = this.#runScan(member, scan).catch((error: unknown) => {
+      discard(error);
       if (member.scan === scan) this.#dropScan(member);
     });
     return scan;
@@ -261,7 +263,7 @@ export class ChunkIndex {
 
   async #runScan(member: Member, scan: Scan): Promise<void> {
     const firstPage = this.#scanPage(member, scan);
-    scan.begun = firstPage.catch(() => undefined);
+    scan.begun = firstPage.catch(discard);
     if (!(await firstPage)) return;
     await this.#longScans.run(async () => {
       while (await this.#scanPage(member, scan));

@@ -1,5 +1,6 @@
 /** A listening socket and its client connections, behind admission control. The node has one, and so has each of its chunk servers. */
 
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { CERTIFICATE_REVOKED } from "#common/protocol/refusals.ts";
@@ -120,6 +121,7 @@ export class ClientListener<Handler extends ClientHandler> {
       const role = roleOfPeer(peer, cluster, grants);
       return { role, who: auditedPeer(peer, role) };
     } catch (error) {
+      discard(error);
       this.#parts.admission.logRejection(remoteAddress, `its certificate ${peer.serial} names no tenant`);
       const role = error instanceof NodeError ? error : new NodeError("not_authorized");
       return { role, who: { role: "unknown", serial: peer.serial.toLowerCase(), signed: true } };

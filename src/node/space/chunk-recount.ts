@@ -9,6 +9,7 @@
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { discard } from "#common/discard.ts";
 import { messageOf } from "#common/message-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
@@ -79,7 +80,7 @@ export class ChunkRecount {
 
   /** Call if a write finds chunks without a size. Await the result and look again; null means to go on with the known sizes. */
   sizeForWrites(): Promise<void> | null {
-    const sizing = this.#size().catch(() => undefined);
+    const sizing = this.#size().catch(discard);
     if (this.#writesWait !== undefined) return this.#writesWait;
     this.#writesWait = withTimeout(sizing, WRITES_WAIT_MS).then(() => {
       this.#writesWait = null;

@@ -34,6 +34,7 @@
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { COMMIT_ITEMS_MAX, MIB } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
@@ -147,7 +148,7 @@ export class SpaceAccount {
     const used = this.#usage();
     if (!(used instanceof Promise)) return this.#leavesHeadroom(used, { ...HEADROOM, bytes: HEADROOM.bytes + this.allowances.bytes });
     // The next change finds the count done, or gets its error.
-    used.catch(() => undefined);
+    used.catch(discard);
     return false;
   }
 

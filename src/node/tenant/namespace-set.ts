@@ -2,6 +2,8 @@
  * The life cycle of a tenant's namespaces: create, rename, delete, retire (delete, but keep for a while) and revive. These changes run one
  * at a time. A namespace is identified by its original name, and a rename only changes the name that users see.
  */
+
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "#common/protocol/limits.ts";
 import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "#common/protocol/messages.ts";
@@ -192,7 +194,7 @@ export class NamespaceSet {
   async #serialize(work: () => Promise<void>): Promise<void> {
     this.#changes++;
     const done = this.#lastChange.then(work).finally(() => this.#changes--);
-    this.#lastChange = done.catch(() => {});
+    this.#lastChange = done.catch(discard);
     await done;
   }
 
@@ -231,11 +233,11 @@ export class NamespaceSet {
   /** Nothing lists the chunks that only this shard referenced, so a sweep has to find them. */
   async #deleteShard(id: string, shard: EngineShard, unlist: () => void): Promise<void> {
     // A corrupt database can be deleted, too.
-    const sums = await Promise.try(() => shard.chunkSums()).catch(() => null);
+    const sums = await Promise.try(() => shard.chunkSums()).catch((error: unknown) => discard(error) ?? null);
     unlist();
     this.#untrack(shard);
     this.#parts.onDeleted(sums?.countedBytes ?? 0);
-    const count = await Promise.try(() => shard.chunkCount()).catch(() => 0);
+    const count = await Promise.try(() => shard.chunkCount()).catch((error: unknown) => discard(error) ?? 0);
     await this.#engine.delete(this.#tenant, id);
     this.#parts.holds.forget(count);
   }

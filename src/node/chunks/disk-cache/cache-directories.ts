@@ -10,6 +10,7 @@ import { z } from "zod";
 import { withTimeout } from "#common/async/timeout.ts";
 import { codeOf } from "#common/code-of.ts";
 import { parseJson } from "#common/config/syntax/text-file.ts";
+import { discard } from "#common/discard.ts";
 import { messageOf } from "#common/message-of.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -49,7 +50,9 @@ export async function createCacheDirectory(path: string): Promise<void> {
   const name = basename(path);
   try {
     // A frozen filesystem blocks even a call that would change nothing.
-    const stats = await lstat(path).catch(() => mkdir(path, { recursive: true, mode: 0o700 }).then(() => lstat(path)));
+    const stats = await lstat(path).catch(
+      (error: unknown) => discard(error) ?? mkdir(path, { recursive: true, mode: 0o700 }).then(() => lstat(path)),
+    );
     // Anyone may have created it in a directory such as /tmp.
     if (name.startsWith(PREFIX) && (!stats.isDirectory() || stats.uid !== process.geteuid?.()))
       throw new Error(`${name} is not a directory of this user`);
@@ -66,10 +69,11 @@ export async function removeTree(path: string): Promise<boolean> {
   try {
     for (let attempt = 0; attempt < REMOVAL_ATTEMPTS; attempt++) {
       await lstat(path);
-      await rm(path, { recursive: true, force: true }).catch(() => undefined);
+      await rm(path, { recursive: true, force: true }).catch(discard);
     }
     return false;
   } catch (error) {
+    discard(error);
     return isMissing(error);
   }
 }
@@ -83,7 +87,8 @@ function readList(path: string): string[] {
   if (!existsSync(path)) return [];
   try {
     return parseJson(readFileSync(path), z.array(z.string())).filter((listed) => basename(listed).startsWith(PREFIX));
-  } catch {
+  } catch (error) {
+    discard(error);
     return [];
   }
 }

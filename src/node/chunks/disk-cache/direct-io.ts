@@ -4,6 +4,7 @@
  */
 import { constants } from "node:fs";
 import { open } from "node:fs/promises";
+import { discard } from "#common/discard.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { withSpare } from "#common/transport/buffer-pool.ts";
 
@@ -16,7 +17,8 @@ export async function writeDirect(path: string, object: Uint8Array): Promise<num
   try {
     await using file = await open(path, constants.O_WRONLY | constants.O_DIRECT);
     return (await file.write(object, 0, object.length - (object.length % PAGE_BYTES), 0)).bytesWritten;
-  } catch {
+  } catch (error) {
+    discard(error);
     return 0;
   }
 }
@@ -29,7 +31,8 @@ export async function readDirect(fd: number, target: Uint8Array, offset: number)
     // By now the file's name may belong to another file.
     await using file = await open(`/proc/self/fd/${fd}`, constants.O_RDONLY | constants.O_DIRECT);
     return (await file.read(pages, 0, pages.length, offset)).bytesRead >= target.length;
-  } catch {
+  } catch (error) {
+    discard(error);
     return false;
   }
 }

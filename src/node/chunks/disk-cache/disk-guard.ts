@@ -2,6 +2,8 @@
  * Keeps a cache disk that hangs from stopping its process. Every call on such a disk goes through the thread pool, under the deadline of a
  * StallWatch, and can block only the disk's own share of the threads. After a missed deadline no call starts until all have returned.
  */
+
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { CACHE_DISK_THREADS } from "#common/process/lifecycle/own-command.ts";
 import { DiskStallError, StallWatch } from "#common/process/system/stall-watch.ts";
@@ -46,10 +48,10 @@ export class DiskGuard {
       hasStarted = true;
       await work().then(result.resolve, result.reject);
     };
-    result.promise.catch(() => undefined);
+    result.promise.catch(discard);
     while (!hasStarted) {
       await this.#stall?.promise;
-      await this.run(start).catch(() => undefined);
+      await this.run(start).catch(discard);
     }
     return await result.promise;
   }

@@ -4,6 +4,7 @@
  * stay ranges.
  */
 
+import { discard } from "#common/discard.ts";
 import { CHUNK_HEADER_BYTES, KIB, MIB, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { QueueMap } from "#common/queue-map.ts";
 import { takeBuffer } from "#common/transport/buffer-pool.ts";
@@ -80,7 +81,10 @@ export class RangeReads {
       this.#keep({ name, start, bytes: part.bytes });
       if (this.#addCost(name, part) >= part.totalBytes && ranges.size === 0) this.#onEarned(name);
     };
-    range.part.then(ended, () => ended(null));
+    range.part.then(ended, (error: unknown) => {
+      discard(error);
+      ended(null);
+    });
     return range;
   }
 

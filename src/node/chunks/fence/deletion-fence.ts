@@ -25,6 +25,7 @@
  * owner waits up to 10 s for its deletions in flight.
  */
 import { Serial } from "#common/async/serial.ts";
+import { discard } from "#common/discard.ts";
 import { ANY_TIME_MS, type ChunkNames, type EndDeletion, numberedName } from "../chunk-names.ts";
 import type { DeletionNotices } from "./deletion-notices.ts";
 import { EndedDeletions } from "./ended-deletions.ts";
@@ -165,7 +166,7 @@ export class DeletionFence implements ChunkNames {
       for (const mark of marks) mark.batches--;
       return true;
     };
-    return this.#changes.run(release).catch(() => false);
+    return this.#changes.run(release).catch((error: unknown) => discard(error) ?? false);
   }
 
   #forget(ids: readonly string[], revision: number): void {

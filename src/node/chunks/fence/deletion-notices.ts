@@ -2,6 +2,8 @@
  * Rule 6 of deletion-fence.ts. A notice is a record in the main store, deleting-TENANT.RANDOM, with one chunk name on each line. Its name is
  * used once, so a late request for it cannot affect another notice. A notice that stays by mistake only makes a recovery rename its chunks.
  */
+
+import { discard } from "#common/discard.ts";
 import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { parseChunkName } from "../chunk-names.ts";
 import type { StoreRecords } from "../store-records.ts";
@@ -39,7 +41,8 @@ export class DeletionNotices {
   }
 
   #withdraw(notice: string): Promise<void> {
-    return this.#delete(notice).catch(() => {
+    return this.#delete(notice).catch((error: unknown) => {
+      discard(error);
       this.#undeleted.add(notice);
       setTimeout(() => this.#withdraw(notice), UNDELETED_RETRY_MS).unref();
     });

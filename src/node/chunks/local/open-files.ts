@@ -4,6 +4,7 @@
  */
 
 import { closeSync, constants, fstatSync, openSync, read, readv, statSync } from "node:fs";
+import { discard } from "#common/discard.ts";
 import { duplicate, sizeOf } from "#ffi/libc/libc.ts";
 import { readCached } from "#ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
@@ -175,7 +176,8 @@ function bufferedFd(file: OpenFile): number {
 function tryOpenDirect(path: string): number | null {
   try {
     return openSync(path, DIRECT_FLAGS);
-  } catch {
+  } catch (error) {
+    discard(error);
     return null;
   }
 }

@@ -1,3 +1,4 @@
+import { discard } from "#common/discard.ts";
 import { type ChunkNames, parseChunkName } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
@@ -50,7 +51,7 @@ export class ObjectChunkStores implements ChunkStores {
       return objects;
     };
     // Start the lookup for `space`, which cannot wait. A failure recurs at the next chunk access.
-    find().catch(() => undefined);
+    find().catch(discard);
     return { objects: new PlacedObjects(find, objects, () => places.presenceOf(tenant)), space };
   }
 

@@ -7,6 +7,7 @@
  */
 
 import { type Hedging, hedge } from "#common/async/hedge.ts";
+import { discard } from "#common/discard.ts";
 
 /** A check for each upload would double the requests of small files. */
 const VALID_MS = 2_000;
@@ -32,7 +33,7 @@ export class StorePresence {
     const ageMs = performance.now() - this.#foundMs;
     if (ageMs > VALID_MS) await this.#check();
     // After a failure, the next caller checks again and gets the error.
-    else if (ageMs > VALID_MS / 2) this.#check().catch(() => undefined);
+    else if (ageMs > VALID_MS / 2) this.#check().catch(discard);
   }
 
   /** Resolves if the store is still present after this call. @throws NodeError */

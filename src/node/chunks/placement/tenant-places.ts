@@ -1,6 +1,7 @@
 /** Opens each tenant's store on demand, so that an unreachable one blocks neither the node's start nor other tenants. */
 
 import { hedge } from "#common/async/hedge.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 import { requireOwner } from "../objects/owner-mark.ts";
@@ -69,7 +70,7 @@ export class TenantPlaces {
   /** Closes all but the main store. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    await Promise.allSettled([...this.#opened.values()].map(async (place) => await (await place).close()));
+    await Promise.all([...this.#opened.values()].map((place) => place.then((opened) => opened.close()).catch(discard)));
   }
 }
 
@@ -79,7 +80,10 @@ function once<T>(known: Map<string, Promise<T>>, key: string, make: () => Promis
   if (made === undefined) {
     made = make();
     known.set(key, made);
-    made.catch(() => known.delete(key));
+    made.catch((error: unknown) => {
+      discard(error);
+      known.delete(key);
+    });
   }
   return made;
 }

@@ -1,4 +1,6 @@
 /** A Ceph pool, or a namespace in it. Listings and monitor commands block, so they have their own thread. */
+
+import { discard } from "#common/discard.ts";
 import { pagesOfParts } from "../listing.ts";
 import { type ObjectDirectory, objectPages } from "../objects/object-directory.ts";
 import { MARK_NAME, type ObjectPlace, UNKNOWN_SPACE } from "../objects/object-place.ts";
@@ -39,8 +41,9 @@ export class RadosPlace implements ObjectPlace {
   async #refreshSpace(): Promise<void> {
     try {
       this.#space = (await this.#lists.do("", { what: "free" }))?.space ?? UNKNOWN_SPACE;
-    } catch {
+    } catch (error) {
       // The monitors are unreachable or deny access. Keep the last value; writes to a full pool fail anyway.
+      discard(error);
     }
   }
 

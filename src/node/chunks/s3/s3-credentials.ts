@@ -9,6 +9,7 @@
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { readTextFile } from "#common/config/syntax/text-file.ts";
+import { discard } from "#common/discard.ts";
 import { homeDirectory } from "#common/process/home-directory.ts";
 import { isPrivateFile } from "#common/process/private-file.ts";
 import { type S3Keys, S3Role } from "./s3-role.ts";
@@ -50,8 +51,9 @@ export class S3Credentials {
     if (this.#source instanceof S3Role) await this.#source.renew();
     try {
       if (this.#file !== null) this.#source = readFile(this.#file) ?? this.#source;
-    } catch {
+    } catch (error) {
       // The file is being replaced, or is invalid. The next rejection rereads it.
+      discard(error);
     }
     return !Bun.deepEquals(await this.keys(), refused);
   }

@@ -13,6 +13,7 @@
  */
 
 import { createHash } from "node:crypto";
+import { discard } from "#common/discard.ts";
 import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
 import { deleteRequest } from "./s3-delete.ts";
 import { CHECKSUM_MISMATCH_CODES, isLostRoute, isTransient, mayLackChecksum, NOT_IMPLEMENTED, S3RefusedError } from "./s3-errors.ts";
@@ -53,7 +54,8 @@ class Finding {
       (support) => {
         if (support === this.#expiring) this.#untilMs = performance.now() + FINDING_MS;
       },
-      () => {
+      (error: unknown) => {
+        discard(error);
         this.#support = null;
       },
     );
@@ -159,8 +161,8 @@ export class S3Uploads {
     for (const versionId of new Set(uploads.map(({ headers }) => versionOf(headers)))) {
       // Object Lock keeps the version. A delete marker lets a lifecycle rule expire it later.
       await remove(versionId)
-        .catch(() => (versionId === null ? null : remove(null)))
-        .catch(() => undefined);
+        .catch((error: unknown) => discard(error) ?? (versionId === null ? null : remove(null)))
+        .catch(discard);
     }
   }
 }

@@ -3,6 +3,7 @@
  * encodes a call, grpc.ts sends it, and watch-stream.ts carries the watches. etcd_pb.ts is generated from etcd.proto.
  */
 
+import { discard } from "#common/discard.ts";
 import {
   decodeAlarms,
   decodeClusterId,
@@ -348,6 +349,7 @@ export class EtcdClient {
   async freeSpace(): Promise<void> {
     const unlessDenied = (error: unknown): void => {
       if (isAccessDenied(error)) throw error;
+      discard(error);
     };
     // Any user may send an empty transaction, also at the quota.
     const { revision } = decodeTxn(await this.#retry(TXN, encodeTxn([], [])));
@@ -376,7 +378,7 @@ export class EtcdClient {
   }
 
   #status(url: string): Promise<EtcdStatus | null> {
-    return statusFrom(this.#sendTo(url, STATUS, CALL_TIMEOUT_MS)).catch(() => null);
+    return statusFrom(this.#sendTo(url, STATUS, CALL_TIMEOUT_MS)).catch((error: unknown) => discard(error) ?? null);
   }
 
   /** Before etcd 3.6, only the metrics have the quota. */

@@ -1,5 +1,6 @@
 /** Multiplexes watches of one etcd member on one stream. The stream ends if the member is unresponsive, and callers restart elsewhere. */
 
+import { discard } from "#common/discard.ts";
 import { decodeWatch, decodeWatchRefusal, encodeWatch, encodeWatchEnd, encodeWatchProgress } from "./codec.ts";
 import { type GrpcChannel, GrpcError, PERMISSION_DENIED } from "./grpc.ts";
 import type { WatchRequest, WatchResponse } from "./messages.ts";
@@ -35,10 +36,7 @@ export class WatchStream {
       else this.#send?.(encodeWatchProgress());
     }, PROGRESS_INTERVAL_MS);
     this.#timer.unref();
-    this.done.then(
-      () => this.close(),
-      () => this.close(),
-    );
+    this.done.finally(() => this.close()).catch(discard);
   }
 
   /** Settles when the stream has ended. @throws GrpcError */

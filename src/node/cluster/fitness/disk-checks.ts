@@ -1,5 +1,6 @@
 /** The checks of the metadata disk. A disk that blocks the main thread needs none, because the node's lease then expires. */
 import { constants, open } from "node:fs/promises";
+import { discard } from "#common/discard.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DiskReserve } from "#node/disk/disk-reserve.ts";
 
@@ -24,7 +25,8 @@ export function freeSpaceOf(directory: string): FreeSpace {
   const reserve = new DiskReserve(directory);
   try {
     return reserve.problem === null ? "enough" : reserve.isFull ? "none" : "low";
-  } catch {
+  } catch (error) {
+    discard(error);
     return "low";
   }
 }

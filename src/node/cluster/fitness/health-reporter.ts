@@ -1,4 +1,6 @@
 /** Runs this node's self-check against the real disk, store and peers, and publishes the result in etcd and in the log. */
+
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
@@ -97,7 +99,7 @@ export class HealthReporter {
     if (this.#isPublishing || !isJoined() || Bun.deepEquals(this.all.get(node), report)) return;
     this.#isPublishing = true;
     // After a failure the key still differs, and the next tick tries again.
-    await writer.write([{ put: Key.health(node), value: JSON.stringify(report), lease: lease.id }]).catch(() => undefined);
+    await writer.write([{ put: Key.health(node), value: JSON.stringify(report), lease: lease.id }]).catch(discard);
     this.#isPublishing = false;
   }
 

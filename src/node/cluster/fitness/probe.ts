@@ -1,5 +1,7 @@
 /** Runs one check at a time, and counts for how long it has not succeeded. The unit is a tick of self-check.ts. */
 
+import { discard } from "#common/discard.ts";
+
 /** A check that is still running after this many ticks is a symptom. */
 const SLOW_TICKS = 2;
 
@@ -33,7 +35,10 @@ export class Probe {
   run(): Promise<void> {
     this.#running ??= this.#check().then(
       () => this.#end(false),
-      () => this.#end(true),
+      (error: unknown) => {
+        discard(error);
+        this.#end(true);
+      },
     );
     return this.#running;
   }

@@ -7,6 +7,7 @@
  *     full       that was not enough: writes fail with ENOSPC, reads work, and the node keeps retrying
  */
 
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -93,7 +94,8 @@ export class EtcdQuota {
       await etcd.txn([], [{ put: probeKey, value: new Uint8Array(PROBE_BYTES) }]);
       await etcd.txn([], [{ remove: probeKey }]);
       return true;
-    } catch {
+    } catch (error) {
+      discard(error);
       return false;
     }
   }

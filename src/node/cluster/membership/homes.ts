@@ -3,6 +3,7 @@
  * A move is a pause, so it starts only if etcd records no other.
  */
 import { batchesOf } from "#common/async/batches.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import type { Compare } from "../etcd/messages.ts";
 import type { Fitness } from "../fitness/fitness.ts";
@@ -89,7 +90,7 @@ export class Homes {
   async round(): Promise<void> {
     if (this.#isInRound || nodesWithoutHomes(this.#options.state).length > 0) return;
     this.#isInRound = true;
-    await Promise.allSettled([this.#recordHomes(), this.#startMove()]);
+    await Promise.all([this.#recordHomes().catch(discard), this.#startMove().catch(discard)]);
     this.#isInRound = false;
   }
 

@@ -3,6 +3,7 @@
  * move once a mount has followed. If none follows, the mounts cannot reach that node, although the other nodes can, and it undoes the move.
  */
 import { pollUntil } from "#common/async/poll.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import type { Change } from "../etcd/messages.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
@@ -78,7 +79,7 @@ export class Moves {
     const { node, state } = this.#options;
     if (this.#busy.has(tenant) || state.text(Key.owner(tenant)) !== node) return;
     this.#busy.add(tenant);
-    await this.#step(tenant).catch(() => undefined);
+    await this.#step(tenant).catch(discard);
     this.#busy.delete(tenant);
   }
 

@@ -4,6 +4,7 @@
  */
 import { createHash } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
+import { discard } from "#common/discard.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -42,8 +43,9 @@ const textOf = ({ value }: KeyValue): string => Buffer.from(value).toString();
 function bootId(): string {
   try {
     return readFileSync("/proc/sys/kernel/random/boot_id", "utf8");
-  } catch {
+  } catch (error) {
     // Nothing then proves that an earlier process has ended, so a restart waits for its lease.
+    discard(error);
     return crypto.randomUUID();
   }
 }
@@ -100,7 +102,7 @@ export class NodeId {
   /** Whether the id's holder responds. False proves nothing. */
   async #responds(address: string, tls: TlsIdentity): Promise<boolean> {
     const { etcd, prefix } = this.#options;
-    const peer = await openPeer(address, tls).catch(() => null);
+    const peer = await openPeer(address, tls).catch((error: unknown) => discard(error) ?? null);
     if (peer === null) return false;
     peer.abandon();
     // Another node may have taken over a dead one's address.

@@ -3,6 +3,7 @@
  * the response until etcd's quorum has every change that it could reveal.
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { isCorruption } from "#node/metadata/tables/errors.ts";
 import type { Fitness } from "../fitness/fitness.ts";
@@ -58,7 +59,7 @@ export class OwnerRouting implements Routing {
     onRequest(tenant);
     const log = ownership.serving(tenant);
     if (log === null) {
-      if (state.text(Key.owner(tenant)) === null) this.#findOwner(tenant).catch(() => undefined);
+      if (state.text(Key.owner(tenant)) === null) this.#findOwner(tenant).catch(discard);
       throw this.#moved(tenant);
     }
     let result: MaybePromise<T>;

@@ -1,4 +1,6 @@
 /** The keys by which other nodes know this one: its data directory, its release, and under its lease its address, fabrics and servers. */
+
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { ClusterFile } from "../cluster-file.ts";
@@ -188,7 +190,7 @@ export class Presence {
     const key = this.#serversKey;
     if (!this.isJoined || state.text(key.put) === key.value) return;
     // After a failure the key still differs, and the next housekeeping tries again.
-    writer.write([key]).catch(() => undefined);
+    writer.write([key]).catch(discard);
   }
 
   /** Ends the attempts to join. The lease stays until the node has handed its tenants over. */

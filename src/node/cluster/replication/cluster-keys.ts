@@ -8,6 +8,7 @@
  */
 
 import { pollUntil } from "#common/async/poll.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { StoredKey } from "#common/protocol/messages/keys.ts";
@@ -101,7 +102,7 @@ export class ClusterKeys {
         logger.warn({ tenant, err: error }, "cannot destroy the shredded tenant's keys on this node; retrying");
         return;
       }
-      if (has !== SHREDDED) this.#publish(tenant, SHREDDED).catch(() => undefined);
+      if (has !== SHREDDED) this.#publish(tenant, SHREDDED).catch(discard);
       return;
     }
     if (database.isShredded(tenant)) return;
@@ -109,13 +110,14 @@ export class ClusterKeys {
     const { total, mark } = record;
     try {
       if (!this.isComplete(tenant) && mark !== null) this.#adopt(record, database.offers.get(tenant, mark));
-    } catch {
+    } catch (error) {
       // The fetch below meets the same fault of the disk, and logs it.
+      discard(error);
     }
     if (!this.isComplete(tenant)) return void this.#fetch(record);
-    if (Number(has) !== total) this.#publish(tenant, String(total)).catch(() => undefined);
+    if (Number(has) !== total) this.#publish(tenant, String(total)).catch(discard);
     // Only a node with all keys knows that they are the valid ones.
-    if (total > record.committed && record.spread >= total) record.confirm().catch(() => undefined);
+    if (total > record.committed && record.spread >= total) record.confirm().catch(discard);
   }
 
   /** Makes `keys` the tenant's, if they are the list that this node lacks. A shredded tenant lacks none. */
@@ -136,7 +138,7 @@ export class ClusterKeys {
       const marks = new Map<string, string>();
       for (const [other, address] of state.below(Key.node.below())) {
         if (other === node || this.isComplete(tenant)) continue;
-        const keys = await fetch(address, tenant).catch((): StoredKey[] => []);
+        const keys = await fetch(address, tenant).catch((error: unknown): StoredKey[] => discard(error) ?? []);
         if (this.#stopped) return;
         marks.set(other, markOf(keys));
         try {
@@ -147,7 +149,11 @@ export class ClusterKeys {
         }
       }
       if (this.isComplete(tenant)) break;
-      if (record.mark === mark && this.#isAbandoned(record, marks) && (await record.withdrawTo(record.stored).catch(() => false)))
+      if (
+        record.mark === mark &&
+        this.#isAbandoned(record, marks) &&
+        (await record.withdrawTo(record.stored).catch((error: unknown) => discard(error) ?? false))
+      )
         logger.warn({ tenant }, "the tenant's owner was lost before a quorum had its new data key; the unused key is withdrawn");
       else if (!isLogged)
         logger.warn(

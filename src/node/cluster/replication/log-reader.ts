@@ -2,6 +2,8 @@
  * Reads the logs of the tenants that this node replicates. A continuous watch would wake this node and etcd thousands of times a second, at
  * the owner's expense. So each watch ends with its first events, and the next starts one step later and gets the backlog.
  */
+
+import { discard } from "#common/discard.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { endOfPrefix, type KeyValue } from "../etcd/messages.ts";
 import type { WatchStream } from "../etcd/watch-stream.ts";
@@ -67,7 +69,7 @@ export class LogReader {
   async #run(tenant: string, followed: Followed): Promise<void> {
     while (!followed.ended) {
       const isGone = followed.revision === 0 || (await this.#watch(tenant, followed)) === "compacted";
-      if (isGone && !followed.ended) await this.#read(tenant, followed).catch(() => Bun.sleep(RETRY_MS));
+      if (isGone && !followed.ended) await this.#read(tenant, followed).catch((error: unknown) => discard(error) ?? Bun.sleep(RETRY_MS));
       if (!followed.ended && !isGone) await Bun.sleep(STEP_MS);
     }
   }
@@ -132,7 +134,7 @@ export class LogReader {
       const ended = (): void => {
         if (this.#stream === stream) this.#stream = null;
       };
-      stream.done.then(ended, ended);
+      stream.done.finally(ended).catch(discard);
     }
     return this.#stream;
   }

@@ -1,4 +1,6 @@
 /** Connections to other nodes that stay open, for short and frequent requests. */
+
+import { discard } from "#common/discard.ts";
 import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import type { ClientRequestOp, NodeClient } from "#common/transport/rpc-client/node-client.ts";
@@ -45,10 +47,7 @@ export class PeerLinks {
 
   #drop(address: string, link: Promise<NodeClient>): void {
     if (this.#links.get(address) === link) this.#links.delete(address);
-    link.then(
-      (peer) => peer.abandon(),
-      () => undefined,
-    );
+    link.then((peer) => peer.abandon(), discard);
   }
 
   close(): void {

@@ -1,5 +1,6 @@
 /** The copy of a database that a peer is fetching. Its files are deleted already, and last as long as their descriptors. */
 import { type FileHandle, open } from "node:fs/promises";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { badPagesOf, describeBadPages, hasSums } from "#common/sqlite/database-files.ts";
 import { sumsPath } from "#common/sqlite/page-sums.ts";
@@ -50,6 +51,6 @@ export class ServedCopy {
 
   /** It does not wait, because freeing a large file takes seconds. */
   close(): void {
-    for (const file of [this.#database, this.#sums]) file?.handle.close().catch(() => undefined);
+    for (const file of [this.#database, this.#sums]) file?.handle.close().catch(discard);
   }
 }

@@ -2,6 +2,8 @@
  * This node's copy of the cluster's keys, loaded once and then updated by a watch. Changes arrive in order, so a node that sees its own
  * change has seen all earlier ones. The logs are excluded: see log-reader.ts.
  */
+
+import { discard } from "#common/discard.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { KeyEvent, WatchResponse } from "../etcd/messages.ts";
 import { LOGS } from "../layout/key-layout.ts";
@@ -124,8 +126,9 @@ export class ClusterState {
         this.#cancel = watch.cancel;
         if (this.#stopped) watch.cancel();
         await watch.done;
-      } catch {
+      } catch (error) {
         // The next attempt uses another member.
+        discard(error);
       }
       if (!this.#stopped) await Bun.sleep(RETRY_MS);
     }

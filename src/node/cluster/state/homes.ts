@@ -1,5 +1,6 @@
 /** Each tenant's home and the moves between nodes, as etcd records them. The nodes and the commands judge by the same rules. */
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import { Key } from "../layout/key-layout.ts";
 import { isCorruptAt } from "./holdings.ts";
 import { describeCauses, healthOf } from "./node-health.ts";
@@ -56,7 +57,8 @@ export function moveOf(state: State, tenant: string): Move | null {
   if (text === null) return null;
   try {
     return moveSchema.parse(JSON.parse(text));
-  } catch {
+  } catch (error) {
+    discard(error);
     return null;
   }
 }

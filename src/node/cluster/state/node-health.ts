@@ -1,5 +1,6 @@
 /** The health of each live node, as it publishes it in health/<node>. See ../fitness/fitness.ts. */
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { KnownKeys } from "./read-keys.ts";
 
@@ -39,7 +40,8 @@ export function healthOf(state: Pick<KnownKeys, "text" | "modRevision">, node: s
     return null;
   try {
     return healthSchema.parse(JSON.parse(text));
-  } catch {
+  } catch (error) {
+    discard(error);
     return null;
   }
 }

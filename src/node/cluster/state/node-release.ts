@@ -1,6 +1,7 @@
 /** The release of each member and what it supports, as published in release/<node>. The key outlives the node's process, so a node that is down still counts. */
 import { z } from "zod";
 import { minOf } from "#common/arrays.ts";
+import { discard } from "#common/discard.ts";
 import { FEATURES } from "#common/protocol/features.ts";
 import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "#common/protocol/limits.ts";
 import { VERSION } from "#common/version.ts";
@@ -34,8 +35,9 @@ export function releaseOf(state: Pick<ClusterState, "text" | "modRevision">, nod
   if (state.modRevision(Key.release(node)) < state.modRevision(Key.member(node))) return UNPUBLISHED_RELEASE;
   try {
     return releaseSchema.parse(JSON.parse(state.text(Key.release(node)) ?? ""));
-  } catch {
+  } catch (error) {
     // An unreadable record is no proof of support for anything newer.
+    discard(error);
     return { ...UNPUBLISHED_RELEASE, version: "unknown" };
   }
 }

@@ -1,5 +1,6 @@
 /** The chunk servers of each live node, in servers/<node>. A node without any serves chunks in its own process. */
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "./cluster-state.ts";
 import { healthOf } from "./node-health.ts";
@@ -14,7 +15,8 @@ export function serversOf(state: Pick<ClusterState, "text" | "modRevision">, nod
   if (state.text(Key.node(node)) === null || state.modRevision(key) < state.modRevision(Key.node(node))) return [];
   try {
     return serversSchema.parse(JSON.parse(state.text(key) ?? ""));
-  } catch {
+  } catch (error) {
+    discard(error);
     return [];
   }
 }

@@ -1,5 +1,6 @@
 /** This node's view of the cluster, for its metrics, dashboard and status. It comes from memory, so it works while etcd is down. */
 import { minOf } from "#common/arrays.ts";
+import { discard } from "#common/discard.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
@@ -87,7 +88,7 @@ export class ClusterMonitor {
     const key = Key.store(node);
     if (!lease.isValid || (state.text(key) === value && state.lease(key) === lease.id)) return;
     // After a failure the key still differs, and the next turn tries again.
-    etcd.txn([], [{ put: prefix + key, value, lease: lease.id }]).catch(() => undefined);
+    etcd.txn([], [{ put: prefix + key, value, lease: lease.id }]).catch(discard);
   }
 
   #sampleLag(): void {

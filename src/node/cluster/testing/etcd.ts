@@ -3,6 +3,7 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
+import { discard } from "#common/discard.ts";
 import { makeCa } from "#common/pki/certificates.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { until } from "#test/support/deadline.ts";
@@ -45,7 +46,7 @@ export async function testClusterFile(url: string, directory: string, replicas: 
     () =>
       client.get("any").then(
         () => true,
-        () => false,
+        (error: unknown) => discard(error) ?? false,
       ),
     "etcd",
   );

@@ -3,6 +3,7 @@
  * So the index tells which of a bad page's rows are current, and names the rows that are gone.
  */
 import type { Database, Statement } from "bun:sqlite";
+import { discard } from "#common/discard.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { inodeKey, inodeOfKey, isAttrKey, isFileRecordKey } from "#common/protocol/model/record-keys.ts";
 import { KEPT_COUNTERS_MIN_BYTES } from "#node/metadata/history/history.ts";
@@ -46,7 +47,8 @@ function passesChecksum({ key, version, link, crc, value }: Stored): boolean {
   if (typeof key !== "number") return recordCrc(key, version, link, value) === crc;
   try {
     return typeof JSON.parse(new TextDecoder().decode(value)) === "object";
-  } catch {
+  } catch (error) {
+    discard(error);
     return false;
   }
 }

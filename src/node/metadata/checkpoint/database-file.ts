@@ -9,6 +9,7 @@
 import type { Database } from "bun:sqlite";
 import { fstatSync } from "node:fs";
 import { constants } from "node:os";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
@@ -101,6 +102,7 @@ export class DatabaseFile {
     try {
       allocateAhead(this.fd, offset, bytes);
     } catch (error) {
+      discard(error);
       // Not every filesystem can allocate ahead.
       if (error instanceof LibcError && [constants.errno.ENOSPC, constants.errno.EDQUOT].includes(error.errno))
         throw new NodeError("no_space", METADATA_DISK_FULL, { cause: error });
@@ -112,8 +114,9 @@ export class DatabaseFile {
     try {
       for (const offset of this.#walPages?.takeNew() ?? []) this.#unallocated.add(offset);
       this.#fillHoles();
-    } catch {
+    } catch (error) {
       // The commit stands, and the next one tries again.
+      discard(error);
     }
   }
 }

@@ -14,6 +14,7 @@
  * entry records how far the journal was synced. If a synced entry is missing, the disk has lost data: "damaged".
  */
 import { fdatasyncSync, fstatSync, ftruncateSync, openSync, readSync, writeSync } from "node:fs";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { FileSync } from "#node/disk/file-sync.ts";
 import type { DeltaLog } from "./delta-log.ts";
@@ -156,8 +157,9 @@ export class Journal implements DeltaLog {
   #erase(file: JournalFile): void {
     try {
       writeSync(file.file.fd, zeros, 0, ERASED_BYTES, file.length);
-    } catch {
+    } catch (error) {
       // The entries may then reappear. The disk is failing, so the client cannot rely on either outcome.
+      discard(error);
     }
   }
 
@@ -215,8 +217,9 @@ export class Journal implements DeltaLog {
       ftruncateSync(file.file.fd, 0);
       file.size = 0;
       file.file.forget();
-    } catch {
+    } catch (error) {
       // sync() keeps failing, and the rebuild after that calls this again.
+      discard(error);
     }
   }
 

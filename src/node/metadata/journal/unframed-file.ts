@@ -2,6 +2,8 @@
  * Reads a journal file of a release before 0.5.0, which has entries without frames. Clients know their mark, so whatever a search finds may
  * be part of an old value. Only the chain that starts at the file's first byte is therefore replayed.
  */
+
+import { discard } from "#common/discard.ts";
 import { consecutiveEntries, type EntryNumbers, type FoundEntry, numbersAt } from "./journal-entry.ts";
 
 function isPossible({ seq, previousSeq, syncedSeq }: EntryNumbers, maxSeq: number): boolean {
@@ -12,7 +14,8 @@ function isWellFormed(entry: FoundEntry): boolean {
   try {
     entry.read();
     return true;
-  } catch {
+  } catch (error) {
+    discard(error, RangeError);
     return false;
   }
 }

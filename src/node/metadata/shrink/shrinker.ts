@@ -8,6 +8,7 @@
  */
 import type { Database } from "bun:sqlite";
 import { pause } from "#common/async/pause.ts";
+import { discard } from "#common/discard.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import type { DatabaseFile } from "../checkpoint/database-file.ts";
@@ -66,8 +67,9 @@ export class Shrinker {
     if (this.#running !== null || this.#stopping.signal.aborted) return;
     try {
       if (!this.#isDue()) return;
-    } catch {
+    } catch (error) {
       // The database cannot be read, which requests report.
+      discard(error);
       return;
     }
     this.#running = this.#run()

@@ -3,6 +3,7 @@
  * all in their database.
  */
 import { statSync } from "node:fs";
+import { discard } from "#common/discard.ts";
 import { syncPath } from "#common/process/replace-file.ts";
 import { hasWal, markUnfinished } from "../checkpoint/wal.ts";
 import { Journal, journalPaths } from "../journal/journal.ts";
@@ -32,8 +33,9 @@ export function emptySpentJournals(files: readonly string[]): void {
         // entriesAfter throws for a journal that has lost entries, whose evidence must stay.
         if (journal.entriesAfter(seq).length > 0) markUnfinished(file);
         return [{ seq, journal }];
-      } catch {
-        // The shard is reported when the node opens it.
+      } catch (error) {
+        // The shard is reported when the node opens it. A corrupt column can have any type.
+        discard(error, TypeError, RangeError);
         return [];
       }
     });

@@ -3,6 +3,7 @@
  * The pages have checksums too, but those cannot show corruption that is older than they are, or that an operator has accepted.
  */
 import type { Database } from "bun:sqlite";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import { corruptFileError } from "#common/sqlite/checked-database.ts";
@@ -32,8 +33,9 @@ function isIntact({ key, version, link, crc, chunks, value }: ScrubbedRow): bool
     // Counters have no checksum.
     if (typeof key === "number") JSON.parse(new TextDecoder().decode(value));
     return typeof key === "number" || recordCrc(key, version, link, value) === crc;
-  } catch {
+  } catch (error) {
     // This includes a column whose type has changed.
+    discard(error, TypeError, RangeError);
     return false;
   }
 }

@@ -8,6 +8,7 @@
  * unapplied-deltas.ts.
  */
 import type { Database } from "bun:sqlite";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { CommitPace } from "../checkpoint/commit-pace.ts";
 import type { DatabaseFile } from "../checkpoint/database-file.ts";
@@ -207,7 +208,8 @@ export class ShardTransaction {
     try {
       rebuild();
     } catch (error) {
-      // isLost stays set, and the next request retries.
+      // isLost stays set, and the next request retries. A corrupt entry of the journal throws a RangeError.
+      discard(error, RangeError);
       this.#faults.explain(error);
     }
   }

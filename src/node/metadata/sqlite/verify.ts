@@ -2,6 +2,7 @@
 
 import type { Database } from "bun:sqlite";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { discard } from "#common/discard.ts";
 import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import { describeBadPages } from "#common/sqlite/database-files.ts";
 import type { PartSums, SumsPosition } from "../engine.ts";
@@ -134,7 +135,9 @@ async function* verifyRows(
     let names: Iterable<string> = [];
     try {
       names = decodeChunkList(row.chunks);
-    } catch {
+    } catch (error) {
+      // A corrupt column can have any type.
+      discard(error, TypeError);
       yield `${what} ${row.key.toHex()} (inode ${inodeOfKey(row.key)}): checksum mismatch in its chunk list`;
     }
     for (const name of names) declared.add(chunkIdOf(name));

@@ -3,6 +3,7 @@
 import { partitionPoint } from "#common/arrays.ts";
 import { SharedRuns } from "#common/async/shared-runs.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { CLIENTS_PAGE_MAX } from "#common/protocol/messages/clients.ts";
 import type { ClientLoad, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
@@ -55,8 +56,8 @@ export class ClientListing implements ClientSource {
 
   async gather(): Promise<ResponseOf<"trafficGather">> {
     const nodes = this.#otherNodes;
-    const ask = (node: string): Promise<unknown> => this.#parts.member.peers.call(node, "trafficGather", {});
-    await this.#gathers.join(null, () => withTimeout(Promise.allSettled([this.#flush(), ...nodes.map(ask)]), GATHER_WAIT_MS));
+    const ask = (node: string): Promise<unknown> => this.#parts.member.peers.call(node, "trafficGather", {}).catch(discard);
+    await this.#gathers.join(null, () => withTimeout(Promise.all([this.#flush().catch(discard), ...nodes.map(ask)]), GATHER_WAIT_MS));
     return { nodes };
   }
 
@@ -68,6 +69,7 @@ export class ClientListing implements ClientSource {
       const relayed = this.#parts.member.peers.call(node, "clientPage", { all: true, node: "", after });
       return await withTimeout(relayed, RELAY_WAIT_MS, () => Promise.reject(new Error("timeout")));
     } catch (error) {
+      discard(error);
       // The other node's own code, such as "shutting_down", would make the client leave this node.
       throw new NodeError("not_found", error instanceof NodeError ? error.message : "it does not respond");
     }

@@ -5,6 +5,7 @@
 import { batchesOf } from "#common/async/batches.ts";
 import { Ticker } from "#common/async/ticker.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { discard } from "#common/discard.ts";
 import { REPORTED_SESSIONS_MAX } from "#common/protocol/messages/clients.ts";
 import type { CarriedTraffic } from "#common/protocol/messages.ts";
 import type { Member } from "#node/cluster/member.ts";
@@ -61,8 +62,9 @@ export class TrafficReports {
   async #send(owner: string, sums: readonly CarriedTraffic[]): Promise<void> {
     try {
       for (const sessions of batchesOf(sums, REPORTED_SESSIONS_MAX)) await this.#member.peers.call(owner, "trafficReport", { sessions });
-    } catch {
+    } catch (error) {
       // The owner is of an earlier release, or it is down and its successor starts from zero.
+      discard(error);
     }
   }
 

@@ -5,6 +5,7 @@ import { mkdir, open, readdir, readFile, rm, stat, writeFile } from "node:fs/pro
 import { dirname, join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
 import { codeOf } from "#common/code-of.ts";
+import { discard } from "#common/discard.ts";
 import { replaceFile, syncPath } from "#common/process/replace-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
@@ -120,7 +121,7 @@ export class DirectoryStore implements BackupStore {
     const name = join(this.#root, path);
     if (!existsSync(name)) return false;
     // NFS grants an exclusive lock only to a writer. Elsewhere, a file that was made read-only can be locked too.
-    await using file = await open(name, "r+").catch(() => open(name, "r"));
+    await using file = await open(name, "r+").catch((error: unknown) => discard(error) ?? open(name, "r"));
     return !tryLock(file.fd);
   }
 

@@ -11,6 +11,7 @@
  */
 
 import { z } from "zod";
+import { discard } from "#common/discard.ts";
 import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { POINT_NAME_PATTERN } from "#node/chunks/nesting/rules.ts";
 import type { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
@@ -102,7 +103,7 @@ export async function removePoint(store: BackupStore, name: string): Promise<voi
 export async function readIds(store: BackupStore, name: string, tenant: string, ids: ChunkIdSet): Promise<boolean> {
   const parts = store.read(pointPath(name, idsPath(tenant)))[Symbol.asyncIterator]();
   for (let rest = Buffer.alloc(0); ; ) {
-    const part = await Promise.try(() => parts.next()).catch(() => null);
+    const part = await Promise.try(() => parts.next()).catch((error: unknown) => discard(error) ?? null);
     if (part === null || part.done === true) return part !== null;
     rest = Buffer.concat([rest, part.value]);
     for (; rest.length >= CHUNK_ID_BYTES; rest = rest.subarray(CHUNK_ID_BYTES)) ids.add(rest.subarray(0, CHUNK_ID_BYTES));
@@ -111,7 +112,9 @@ export async function readIds(store: BackupStore, name: string, tenant: string, 
 
 /** Whether a backup's list of a tenant's chunks can be read, and matches its checksum in the manifest. */
 export async function hasIntactIds(store: BackupStore, name: string, { files }: Point, tenant: string): Promise<boolean> {
-  const found = await Promise.try(() => sha256(store.read(pointPath(name, idsPath(tenant))))).catch(() => null);
+  const found = await Promise.try(() => sha256(store.read(pointPath(name, idsPath(tenant))))).catch(
+    (error: unknown) => discard(error) ?? null,
+  );
   return found === files.find(({ path }) => path === idsPath(tenant))?.sha256;
 }
 

@@ -13,6 +13,7 @@ import { z } from "zod";
 import { pollUntil } from "#common/async/poll.ts";
 import { repeat } from "#common/async/repeat.ts";
 import { parseJson } from "#common/config/syntax/text-file.ts";
+import { discard } from "#common/discard.ts";
 import { HIDDEN, isRunning, startTicksOf } from "#common/process/system/start-ticks.ts";
 import type { BackupStore } from "./store.ts";
 
@@ -121,7 +122,7 @@ export class StoreLock {
   /** Never rejects: a lock that stays expires. */
   async release(): Promise<void> {
     this.#released.abort();
-    await this.#remove(this.#name).catch(() => undefined);
+    await this.#remove(this.#name).catch(discard);
   }
 
   async #remove(name: string): Promise<void> {
@@ -129,8 +130,9 @@ export class StoreLock {
     try {
       await this.#store.remove(path + HEARTBEAT_SUFFIX);
       await this.#store.remove(path);
-    } catch {
+    } catch (error) {
       // The credentials may forbid deletions. An empty lock is a released one.
+      discard(error);
       await this.#store.put(path, new Uint8Array());
     }
   }

@@ -3,6 +3,7 @@
  * A chunk that was found corrupt has an empty file corrupt-chunks/TENANT/ID, until it is repaired or pruned.
  */
 import { dirname } from "node:path";
+import { discard } from "#common/discard.ts";
 import { parseChunkName } from "#node/chunks/chunk-names.ts";
 import { isSealedSize } from "#node/chunks/chunk-store.ts";
 import { TRAILER_BYTES, trailerFits } from "#node/chunks/trailer.ts";
@@ -37,7 +38,7 @@ export async function clearMarks(store: BackupStore): Promise<void> {
       if (parseChunkName(id) === null) continue;
       const stored = await read(id);
       // A mark that stays costs only a read.
-      if (stored === null || trailerFits(stored)) await store.remove(`${CORRUPT_CHUNKS}/${tenant}/${id}`).catch(() => undefined);
+      if (stored === null || trailerFits(stored)) await store.remove(`${CORRUPT_CHUNKS}/${tenant}/${id}`).catch(discard);
     }
   }
 }

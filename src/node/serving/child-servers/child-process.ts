@@ -1,5 +1,6 @@
 /** Runs a chunk server as a process of this binary: both ends. */
 import { EventEmitter } from "node:events";
+import { discard } from "#common/discard.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
@@ -19,8 +20,9 @@ export function spawnServer(index: number): StartedServer {
     send: (message) => {
       try {
         child.send(message);
-      } catch {
+      } catch (error) {
         // The child has ended, which `exited` reports.
+        discard(error);
       }
     },
   };

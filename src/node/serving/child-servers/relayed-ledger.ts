@@ -1,4 +1,6 @@
 /** A chunk server's access to the index of the chunk cache, which its node keeps. */
+
+import { discard } from "#common/discard.ts";
 import type { CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
 import type { Calls } from "./channel.ts";
 import type { NodeCalls, ServerCalls } from "./messages.ts";
@@ -18,7 +20,7 @@ export function relayedLedger(node: Calls<NodeCalls, ServerCalls>): CacheLedger 
     reserve: (key, bytes) => {
       // The node may evict for it.
       reportUsed();
-      return node.call("cacheReserve", key, bytes).catch(() => false);
+      return node.call("cacheReserve", key, bytes).catch((error: unknown) => discard(error) ?? false);
     },
     written: (key, isComplete) => node.tell("cacheWritten", key, isComplete),
     used: (keys) => {

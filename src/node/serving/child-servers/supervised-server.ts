@@ -7,6 +7,7 @@
 
 import { backoffMs } from "#common/async/backoff.ts";
 import { withTimeout } from "#common/async/timeout.ts";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
@@ -126,7 +127,7 @@ export class SupervisedServer implements ViewedServer {
   /** Resolves when `report` is current, or the process has ended. */
   async refresh(): Promise<void> {
     const run = this.#run;
-    const told = await run?.calls.call("report").catch(() => null);
+    const told = await run?.calls.call("report").catch((error: unknown) => discard(error) ?? null);
     if (run === null || told == null) return;
     [run.report, run.missedChecks] = [told.report, 0];
     for (const traffic of told.traffic) this.#parts.onTraffic(traffic);
@@ -234,11 +235,7 @@ export class SupervisedServer implements ViewedServer {
     this.#stopping.resolve();
     const run = this.#run;
     if (run === null) return;
-    if (run.isListening)
-      await withTimeout(
-        run.calls.call("stop").catch(() => undefined),
-        drainMs,
-      );
+    if (run.isListening) await withTimeout(run.calls.call("stop").catch(discard), drainMs);
     run.process.kill();
     await withTimeout(run.process.exited, KILL_WAIT_MS);
   }

@@ -3,6 +3,7 @@
  * Any other node asks the replicas in turn. The owner is asked last, because it has all other work of the tenant.
  */
 
+import { discard } from "#common/discard.ts";
 import type { ChunkLookup, LookupResult } from "#common/protocol/messages.ts";
 import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
 import { UNTIL_COLLECTED } from "#node/access/grant-access.ts";
@@ -43,8 +44,9 @@ export class ChunkLookups {
           const graceMs = isCurrent ? 0 : UNTIL_COLLECTED;
           found = await Promise.all(queue.run(() => ids.map((id, at) => found[at] || shard.holdsChunk(id, graceMs))));
         }
-      } catch {
+      } catch (error) {
         // The shard is corrupt, or was closed by a deletion or a failover. It reports that itself.
+        discard(error);
         isComplete = false;
       }
     }
@@ -75,7 +77,7 @@ export class ChunkLookups {
       if (hasCopy && address !== owner) continue;
       const ids = open.map((at) => lookup.ids[at] as Uint8Array);
       // The node may be down, or of a release without the request.
-      const remote = await member.peers.call(address, "chunkLookup", { ...lookup, ids }).catch(() => null);
+      const remote = await member.peers.call(address, "chunkLookup", { ...lookup, ids }).catch((error: unknown) => discard(error) ?? null);
       if (remote?.found.length !== ids.length) continue;
       hasCopy ||= remote.isComplete;
       for (const [i, at] of open.entries()) if (remote.found[i] === true || remote.isComplete) results[at] = remote.found[i] === true;

@@ -10,6 +10,7 @@
  * A turn ends only with the server's result or its death. So a frozen server holds up its tenant's writes until the node replaces it.
  */
 
+import { discard } from "#common/discard.ts";
 import type { WriteTurn } from "#node/chunks/chunk-store.ts";
 import { grantOfMarks } from "#node/coherence/sessions/grant.ts";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
@@ -48,7 +49,7 @@ export function beginTurn(
     });
   // If the disk fails here, the node's own attempt reports that.
   const refer = (): void => begun.resolve(ONLY_THE_NODE);
-  tenant.chunks.delegate(upload.id, upload.bytes, write).then(refer, refer);
+  tenant.chunks.delegate(upload.id, upload.bytes, write).finally(refer).catch(discard);
   return begun.promise;
 }
 

@@ -6,6 +6,8 @@
  * A write that needs the space of an allowance waits until it is recalled. If its node is dead, that takes as long as its lease; if the
  * owner cannot reach it, up to 25 s.
  */
+
+import { discard } from "#common/discard.ts";
 import { urisOfScope } from "#common/pki/grant-scope.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { AllowanceRenewal, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
@@ -83,7 +85,8 @@ export class NodeAllowances {
     try {
       await (isHere ? this.giveBack(request) : peers.call(holder, "allowanceRecall", request));
       return true;
-    } catch {
+    } catch (error) {
+      discard(error);
       return this.#isStopped || !(isHere || nodes.addresses.includes(holder));
     }
   }

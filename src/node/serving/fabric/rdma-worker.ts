@@ -1,5 +1,6 @@
 /** A Worker that owns the node's endpoints, and transfers data between the node's buffers and clients' memory. */
 
+import { discard } from "#common/discard.ts";
 import { messageOf } from "#common/message-of.ts";
 import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
 import { type FabricProvider, fabricProvider } from "#common/protocol/fabric/providers.ts";
@@ -212,8 +213,9 @@ function stop(reason: string): void {
     for (const { endpoint } of domains.values()) {
       try {
         endpoint.close();
-      } catch {
+      } catch (error) {
         // The thread ends.
+        discard(error);
       }
     }
   }
@@ -254,8 +256,9 @@ function handle(data: ToRdmaWorker): void {
       peers.delete(data.id);
       try {
         peer?.at.endpoint.remove(peer.address);
-      } catch {
+      } catch (error) {
         // The unused entry stays in the address vector.
+        discard(error);
       }
       break;
     }

@@ -3,6 +3,7 @@
  * counts across a restart or failover, while the mount is unreachable, and while it reads only from a replica or from its caches.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { parseSnapshotAddress, snapshotAddress } from "#common/protocol/model/snapshots.ts";
 import type { SnapshotUsers } from "#node/tenant/namespace-snapshots.ts";
@@ -37,7 +38,7 @@ export function olderMountDetector(connection: ConnectionState): (ns: string) =>
     isFirst = false;
     if (!ns.includes("@") || connection.features.includes("snapshot-holds") || connection.session.namespaces.size > 0) return;
     // The read does not depend on the mark.
-    markAsMount(connection, ns).catch(() => undefined);
+    markAsMount(connection, ns).catch(discard);
   };
 }
 
