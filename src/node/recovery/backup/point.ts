@@ -99,13 +99,11 @@ export async function removePoint(store: BackupStore, name: string): Promise<voi
   await store.remove(`${POINTS}/${name}`);
 }
 
-/** Adds to `ids` the chunks that a backup needs of a tenant. False if the list is missing. */
-export async function readIds(store: BackupStore, name: string, tenant: string, ids: ChunkIdSet): Promise<boolean> {
-  const parts = store.read(pointPath(name, idsPath(tenant)))[Symbol.asyncIterator]();
-  for (let rest = Buffer.alloc(0); ; ) {
-    const part = await Promise.try(() => parts.next()).catch((error: unknown) => discard(error) ?? null);
-    if (part === null || part.done === true) return part !== null;
-    rest = Buffer.concat([rest, part.value]);
+/** Adds to `ids` the chunks that a backup needs of a tenant. @throws the store's errors */
+export async function readIds(store: BackupStore, name: string, tenant: string, ids: ChunkIdSet): Promise<void> {
+  let rest = Buffer.alloc(0);
+  for await (const part of store.read(pointPath(name, idsPath(tenant)))) {
+    rest = Buffer.concat([rest, part]);
     for (; rest.length >= CHUNK_ID_BYTES; rest = rest.subarray(CHUNK_ID_BYTES)) ids.add(rest.subarray(0, CHUNK_ID_BYTES));
   }
 }

@@ -33,7 +33,8 @@ async function sweep(store: BackupStore, points: ReadonlyMap<string, Point>): Pr
     for (const [name, point] of points) {
       if (!point.tenants.includes(tenant)) continue;
       // Without an intact list, no chunk is known to be unneeded.
-      if (!(await hasIntactIds(store, name, point, tenant)) || !(await readIds(store, name, tenant, needed))) return;
+      if (!(await hasIntactIds(store, name, point, tenant))) return;
+      await readIds(store, name, tenant, needed);
     }
     for (const part of await store.directories(chunksDirectory(tenant)))
       if (PART_NAME_PATTERN.test(part)) await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);

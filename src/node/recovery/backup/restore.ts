@@ -178,8 +178,7 @@ async function put(
   await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path === shard) }, target);
   for (const tenant of point.tenants) {
     if (shard !== undefined && directory !== null) await readChunksOfShard(directory, shard, needed.of(tenant), corruption);
-    else if (!(await readIds(store, name, tenant, needed.of(tenant))))
-      throw new Error(`${pointPath(name, idsPath(tenant))}: missing from the backup`);
+    else await readIds(store, name, tenant, needed.of(tenant));
   }
   const chunks = needed.total;
   const progress = { chunks, chunksDone: 0, bytes: 0 };
