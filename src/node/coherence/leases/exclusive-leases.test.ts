@@ -1,4 +1,5 @@
 import { afterEach, expect, jest, test } from "bun:test";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
 import { ServiceTime } from "../sessions/service-time.ts";
 import { ExclusiveLeases } from "./exclusive-leases.ts";
 
@@ -84,4 +85,19 @@ test("a lease that is granted again after a reconnect outlasts those from before
   expect(leases.grant(a, 1)).toBe(true);
   jest.runAllTimers();
   expect([leases.isOthers(b, 1), leases.isOthers(b, 2)]).toEqual([true, false]);
+});
+
+test("a second recall of one lease, and a wrong count of leases, are reported", async () => {
+  const lines: object[] = [];
+  logViolationsTo((fields) => lines.push(fields));
+  const leases = new ExclusiveLeases("n");
+  const holder = Object.assign(new Holder(), { reclaim: async () => {} });
+  leases.grant(holder, 1);
+  holder.exclusiveCount--;
+  await Promise.all([leases.reclaim(holder, [1]), leases.reclaim(holder, [1])]);
+  expect(lines).toMatchObject([
+    { invariant: "leases", ino: 1 },
+    { invariant: "leases", exclusive: -1 },
+  ]);
+  logViolationsTo(() => undefined);
 });
