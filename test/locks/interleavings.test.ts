@@ -130,7 +130,7 @@ test("a silent mount's writes under a released lock are withdrawn when another m
   expect(await a.lock(FILE, "unlock")).toBe("ok");
   a.cut();
   expect([await b.lock(FILE, "read"), await b.lock(FILE, "unlock")]).toEqual(["ok", "ok"]);
-  expect(() => site.node.requireKept(a, "default", () => [FILE])).toThrow(`inode ${FILE}:`);
+  expect(() => site.node.requireUnfenced(a, "default", () => [FILE])).toThrow(`inode ${FILE}:`);
   await a.connect();
   expect(a.unpublished.has(FILE)).toBe(false);
 });

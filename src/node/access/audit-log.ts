@@ -6,9 +6,9 @@ import { closeSync, existsSync, fstatSync, renameSync, writeFileSync } from "nod
 import { openOwned } from "#common/process/owned-file.ts";
 import { MIB } from "#common/protocol/limits.ts";
 
-/** The log rotates itself at this size, and keeps FILES_KEPT older files. */
+/** The log rotates itself at this size, and keeps OLD_FILES_MAX older files. */
 const FILE_MAX_BYTES = 64 * MIB;
-const FILES_KEPT = 4;
+const OLD_FILES_MAX = 4;
 /** Lines that one peer may cause at once, and each second after that: for each action that succeeds, and for all others together. */
 const RATES = { ok: { burst: 2_000, perSecond: 1 }, refused: { burst: 100, perSecond: 0.1 } } as const;
 /** Rate limits in memory, about 500 bytes each. Further peers share one for each action. */
@@ -167,7 +167,7 @@ export class AuditLog {
   }
 
   #rotate(): void {
-    for (let age = FILES_KEPT; age >= 1; age--) {
+    for (let age = OLD_FILES_MAX; age >= 1; age--) {
       const newer = age === 1 ? this.#path : `${this.#path}.${age - 1}`;
       if (existsSync(newer)) renameSync(newer, `${this.#path}.${age}`);
     }

@@ -69,7 +69,7 @@ function storedOf({ tenants, limits, loadOf }: Viewed): Stored[] {
     const ofTenant = limits(tenant.name);
     return tenant.namespaces().map(({ name: ns, shard }): Stored => {
       const totals = shard.totals();
-      const unchargedBytes = scopeOf(ofTenant.scopes, ns) === "live" ? (totals?.keptBytes ?? 0) : 0;
+      const unchargedBytes = scopeOf(ofTenant.scopes, ns) === "live" ? (totals?.retainedBytes ?? 0) : 0;
       const bytes = totals?.sums.isSized === true ? totals.usage.bytes + totals.sums.chargedBytes - unchargedBytes : null;
       const inodes = totals?.usage.inodes ?? null;
       const { bytes: limitBytes = null, inodes: limitInodes = null } = limitsOfNamespace(ofTenant, ns);

@@ -59,7 +59,7 @@ export class ChunkHolds {
   /** The union of the periods in #expected, by start, or null if it has to be computed. */
   #expectedTimes: { fromMs: number; toMs: number }[] | null = null;
   #loose = new Set<string>();
-  #hasKeptExpected = false;
+  #hasSparedExpected = false;
   /** Released chunks that are kept for the sessions in #expected. */
   #postponed = new Set<string>();
   /** The chunks that garbage collection took last, and may still be deleting. */
@@ -265,7 +265,7 @@ export class ChunkHolds {
     for (const name of this.#postponed) this.#markLoose(name);
     this.#postponed = new Set();
     // Only a sweep finds the other chunks that were kept for it.
-    this.hasForgotten ||= this.#hasKeptExpected;
+    this.hasForgotten ||= this.#hasSparedExpected;
   }
 
   /** Whether isExpected can hold for any chunk. */
@@ -277,7 +277,7 @@ export class ChunkHolds {
   isExpected(putAtMs: number): boolean {
     this.#expectedTimes ??= union([...this.#expected.values()]);
     const isExpected = this.#expectedTimes.some(({ fromMs, toMs }) => fromMs <= putAtMs && putAtMs <= toMs);
-    this.#hasKeptExpected ||= isExpected;
+    this.#hasSparedExpected ||= isExpected;
     return isExpected;
   }
 

@@ -146,16 +146,16 @@ export class ChunkIndex {
   }
 
   /**
-   * Separates the chunks that a closed shard references, without opening it. `kept` can be too long: it includes
+   * Separates the chunks that a closed shard references, without opening it. `referenced` can be too long: it includes
    * chunks that the shard has dropped since the last refresh(), and those that share a fingerprint with one of the shard's.
    */
-  async splitByClosedShards<T extends { readonly id: Uint8Array }>(chunks: readonly T[]): Promise<{ kept: T[]; others: T[] }> {
-    const [kept, others]: [T[], T[]] = [[], []];
+  async splitByClosedShards<T extends { readonly id: Uint8Array }>(chunks: readonly T[]): Promise<{ referenced: T[]; others: T[] }> {
+    const [referenced, others]: [T[], T[]] = [[], []];
     for (const step of batchesOf(chunks, STEP_CHUNKS)) {
       if (chunks.length > STEP_CHUNKS) await nextTurn();
-      for (const chunk of step) (this.#indexedWith(chunk.id).some(({ shard }) => shard.isAtRest) ? kept : others).push(chunk);
+      for (const chunk of step) (this.#indexedWith(chunk.id).some(({ shard }) => shard.isAtRest) ? referenced : others).push(chunk);
     }
-    return { kept, others };
+    return { referenced, others };
   }
 
   /** The indexed shards that may have a row for the chunk. */

@@ -65,10 +65,10 @@ export class FingerprintTable {
       // A split moves blocks only to higher indexes, so none is skipped.
       for (let index = 0; index < blocks.length; ) {
         const block = blocks[index] ?? [];
-        const kept = block.filter((entry) => !slots.has(entry % SLOTS));
-        if (kept.length === 0) blocks.splice(index, 1);
-        else blocks[index++] = kept;
-        yield block.length - kept.length;
+        const remaining = block.filter((entry) => !slots.has(entry % SLOTS));
+        if (remaining.length === 0) blocks.splice(index, 1);
+        else blocks[index++] = remaining;
+        yield block.length - remaining.length;
       }
     }
   }

@@ -51,9 +51,9 @@ export class Allowances {
    * @param free the bytes that the tenant's limit and the grant's bound leave, not counting allowances
    * @param nodes the number of nodes that may ask
    */
-  offer(serial: string, free: { readonly ofTenant: number; readonly ofGrant: number }, keptBytes: number, nodes: number): number {
+  offer(serial: string, free: { readonly ofTenant: number; readonly ofGrant: number }, carriedBytes: number, nodes: number): number {
     if (this.#recalls.has(ALL) || this.#recalls.has(serial)) return 0;
-    const spareBytes = Math.min(free.ofTenant * FREE_PART - this.bytes, free.ofGrant * FREE_PART - this.bytesOf(serial)) - keptBytes;
+    const spareBytes = Math.min(free.ofTenant * FREE_PART - this.bytes, free.ofGrant * FREE_PART - this.bytesOf(serial)) - carriedBytes;
     const bytes = Math.floor(Math.min(ALLOWANCE_MAX_BYTES, spareBytes / nodes));
     return bytes < ALLOWANCE_MIN_BYTES ? 0 : bytes;
   }

@@ -79,8 +79,8 @@ function changedNamespace(limits: TenantLimits, ns: string, change: LimitsChange
   const limited = all.filter(([, of]) => Object.keys(of).length > 0);
   const existing = change.existing?.();
   const current = limited.filter(([name]) => existing?.has(name) ?? true);
-  const kept = limited.length - current.length > STALE_ENTRIES_MAX ? current : limited;
-  return kept.length === 0 ? own : { ...own, perNamespace: Object.fromEntries(kept) };
+  const remaining = limited.length - current.length > STALE_ENTRIES_MAX ? current : limited;
+  return remaining.length === 0 ? own : { ...own, perNamespace: Object.fromEntries(remaining) };
 }
 
 /** Changes one tenant's limits. @throws Error, one line, or the system's */

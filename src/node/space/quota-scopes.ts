@@ -47,8 +47,8 @@ export async function storeScope(path: string, { tenant, ns, scope, isNeeded }: 
   if (isOrdinary || readScopes(path).get(tenant)?.has(ns) === true) return;
   await changeFile(path, () => {
     const all = new Map(readScopes(path));
-    const kept = [...(all.get(tenant) ?? [])].filter(([name]) => isNeeded(name));
-    all.set(tenant, new Map([[ns, scope], ...kept]));
+    const remaining = [...(all.get(tenant) ?? [])].filter(([name]) => isNeeded(name));
+    all.set(tenant, new Map([[ns, scope], ...remaining]));
     return `${JSON.stringify(all, (_key, value: unknown) => (value instanceof Map ? Object.fromEntries(value) : value), 2)}\n`;
   });
 }

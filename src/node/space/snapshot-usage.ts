@@ -20,7 +20,7 @@ const LATE_VALID_MS = 600_000;
 const STEP_CHUNKS = 256;
 /** A shard's count is kept if it has at most so many chunks, some 10 KiB. With more, counting takes longer than opening the shard. */
 const CACHED_CHUNKS_MAX = 128;
-const NOTHING_KEPT: HistoryUsage = { recordBytes: 0, chunks: new Map() };
+const NOTHING_RETAINED: HistoryUsage = { recordBytes: 0, chunks: new Map() };
 
 type Usage = ResponseOf<"snapshotUsage">;
 
@@ -57,7 +57,7 @@ export class SnapshotUsage {
   async #countShard(shard: EngineShard): Promise<HistoryUsage> {
     const totals = shard.totals() ?? (await shard.summary()).totals;
     // An open shard may still be adding up the history of an earlier release.
-    if (totals.snapshots === 0 || (totals.keptBytes === 0 && shard.isAtRest)) return NOTHING_KEPT;
+    if (totals.snapshots === 0 || (totals.retainedBytes === 0 && shard.isAtRest)) return NOTHING_RETAINED;
     const state = [totals, this.#namespaces.chunkIndex.versionOf(shard)];
     const cached = this.#cached.get(shard);
     if (cached !== undefined && Bun.deepEquals(cached.state, state)) return cached.usage;
@@ -71,16 +71,16 @@ export class SnapshotUsage {
     const shards = [];
     for (const { name, untilSec, shard } of await this.#namespaces.shards()) {
       // The snapshots of a deleted namespace cannot be deleted.
-      const usage = untilSec === null ? await unlessCorrupt(() => this.#countShard(shard)) : NOTHING_KEPT;
+      const usage = untilSec === null ? await unlessCorrupt(() => this.#countShard(shard)) : NOTHING_RETAINED;
       if (usage !== null) shards.push({ ns: name, shard, ...usage });
     }
     const freed = new Map(shards.flatMap(({ chunks }) => [...chunks]));
-    const keptBy = new Map<Shard, HistoryUsage["chunks"]>(shards.map(({ shard, chunks }) => [shard, chunks]));
+    const retainedBy = new Map<Shard, HistoryUsage["chunks"]>(shards.map(({ shard, chunks }) => [shard, chunks]));
     for await (const { shard, ids } of this.#namespaces.chunkIndex.locate([...freed.keys()].map(chunkIdOf))) {
       // Every referenced chunk is charged, so a shard without a charge need not be opened.
       const sums = shard.totals()?.sums;
       if (sums?.isSized === true && sums.chargedBytes === 0) continue;
-      await unlessCorrupt(() => removeReferenced(freed, shard, ids, keptBy.get(shard)));
+      await unlessCorrupt(() => removeReferenced(freed, shard, ids, retainedBy.get(shard)));
     }
     const stored = (sum: number, bytes: number): number => sum + bytes;
     const charged = (sum: number, bytes: number): number => sum + chargedBytes(bytes);

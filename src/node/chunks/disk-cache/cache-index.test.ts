@@ -68,9 +68,9 @@ test("[SERVER-5] each disk gets an equal share, and a new disk leaves no stale f
   two.close();
   expect(disks.map((disk) => filesIn(disk).length)).toEqual([50, 50, 0]);
   const three = await NodeCache.open(disks, 150_000);
-  const kept = disks.flatMap(filesIn);
-  expect(await Promise.all(kept.map((name) => firstByte(three, name)))).toEqual(kept.map(Number));
-  expect([kept.length > 33, kept.length < 100]).toEqual([true, true]);
+  const cached = disks.flatMap(filesIn);
+  expect(await Promise.all(cached.map((name) => firstByte(three, name)))).toEqual(cached.map(Number));
+  expect([cached.length > 33, cached.length < 100]).toEqual([true, true]);
   three.close();
 });
 
@@ -95,7 +95,7 @@ test("[SERVER-6] a read that hangs is a miss, spares the other disk, and delays 
   const { layout } = node.index;
   const keys = Array.from({ length: 64 }, (_, n) => `acme/${n}`);
   const {
-    0: [hung, dropped, kept],
+    0: [hung, dropped, cached],
     1: [other],
   } = Object.groupBy(keys, (key) => layout.diskOf(key));
   for (const key of keys) await node.keep(key, object(7));
@@ -105,12 +105,12 @@ test("[SERVER-6] a read that hangs is a miss, spares the other disk, and delays 
   expect(await node.get(hung, 0, 1, take)).toBeNull();
   node.drop(dropped);
   await node.keep(dropped, object(8));
-  expect([await node.get(kept, 0, 1), (await node.get(other, 0, 1))?.bytes[0]]).toEqual([null, 7]);
+  expect([await node.get(cached, 0, 1), (await node.get(other, 0, 1))?.bytes[0]]).toEqual([null, 7]);
 
   closeSync(openSync(layout.pathOf(hung), "w"));
   await until(() => !existsSync(layout.pathOf(dropped)));
   const memory = new Uint8Array(1);
-  await node.get(kept, 0, 1, () => memory);
+  await node.get(cached, 0, 1, () => memory);
   expect(memory[0]).toBe(7);
   node.close();
 });

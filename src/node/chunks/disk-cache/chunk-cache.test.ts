@@ -34,7 +34,7 @@ const files = (path: string) =>
   readdirSync(path).includes("acme") ? readdirSync(join(path, "acme")).filter((name) => !name.includes(".")) : [];
 
 /** Waits until exactly these chunks are in the cache's directory. */
-async function kept(path: string, wanted: number[]): Promise<void> {
+async function untilCached(path: string, wanted: number[]): Promise<void> {
   const isRight = (names: string[]) => names.sort().join() === wanted.map((n) => chunkId(n).toHex()).join();
   for (const deadline = performance.now() + 30_000; !isRight(files(path)); await Bun.sleep(5)) {
     if (performance.now() > deadline) throw new Error(`in the cache after 30 s: ${files(path).join(" ") || "nothing"}`);
@@ -55,7 +55,7 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   await store.put(chunkId(1), content(1));
   await Promise.all(Array.from({ length: 8 }, () => expectWhole(store, 1)));
   expect(objects.gets).toBe(1);
-  await kept(path, [1]);
+  await untilCached(path, [1]);
   cache.close();
 
   const again = await NodeCache.open([path], 100 * MIB);
@@ -65,7 +65,7 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   expect([Buffer.compare(bytes, content(1).subarray(70_000, 170_000)), totalBytes]).toEqual([0, MIB]);
   expect(objects.gets).toBe(1);
   await restarted.delete(chunkId(1), () => false);
-  await kept(path, []);
+  await untilCached(path, []);
   again.close();
 });
 
@@ -99,7 +99,7 @@ test.each([
       Buffer.compare((await store.get(chunkId(1), offset, length, undefined, isStream)).bytes, body.subarray(offset, offset + length)),
     ).toBe(0);
   for (const reads of rounds) await Promise.all(reads.map(read));
-  await kept(path, isCached ? [1] : []);
+  await untilCached(path, isCached ? [1] : []);
   if (isCached) await read([0, bytes]);
   expect(await Promise.all(gets.mock.results.map(async ({ value }) => (await value).bytes.length))).toEqual(fetchedBytes);
   cache.close();
@@ -150,14 +150,14 @@ test("a modified, truncated or deleted cache file is fetched again", async () =>
     const store = storeOn(objects, cache);
     await store.put(chunkId(1), content(1));
     await expectWhole(store, 1);
-    await kept(path, [1]);
+    await untilCached(path, [1]);
     cache.close();
     harm(join(path, "acme", chunkId(1).toHex()));
     const after = await NodeCache.open([path], 100 * MIB);
     const before = objects.gets;
     await expectWhole(storeOn(objects, after), 1);
     expect(objects.gets).toBe(before + 1);
-    await kept(path, [1]);
+    await untilCached(path, [1]);
     after.close();
   }
 });
@@ -170,11 +170,11 @@ test("the least recently used chunk is evicted first", async () => {
   for (const n of [1, 2, 3, 4]) await store.put(chunkId(n), content(n));
   for (const n of [1, 2, 3]) {
     await expectWhole(store, n);
-    await kept(path, [1, 2, 3].slice(0, n));
+    await untilCached(path, [1, 2, 3].slice(0, n));
   }
   await expectWhole(store, 1);
   await expectWhole(store, 4);
-  await kept(path, [1, 3, 4]);
+  await untilCached(path, [1, 3, 4]);
   cache.close();
 });
 
@@ -199,7 +199,7 @@ test("verify reads the store, and leaves the cache unchanged", async () => {
   const store = storeOn(objects, cache);
   for (const n of [1, 2]) await store.put(chunkId(n), content(n));
   await expectWhole(store, 1);
-  await kept(path, [1]);
+  await untilCached(path, [1]);
   objects.objects.delete(chunkId(1).toHex());
   expect(await store.verify(chunkId(1))).toBe(`no chunk ${chunkId(1).toHex()}`);
   expect(await store.verify(chunkId(2))).toBeNull();
@@ -229,11 +229,11 @@ test.skipIf(!isMounted)("a full disk only shrinks the cache", async () => {
     for (let n = 1; n <= 12; n++) await store.put(chunkId(n), content(n));
     await readAll();
     // A tenth of 8 MiB stays free.
-    await kept(path, [6, 7, 8, 9, 10, 11, 12]);
+    await untilCached(path, [6, 7, 8, 9, 10, 11, 12]);
     // Another application uses disk space.
     writeFileSync(join(small, "other"), new Uint8Array(MIB / 2));
     await readAll();
-    await kept(path, [7, 8, 9, 10, 11, 12]);
+    await untilCached(path, [7, 8, 9, 10, 11, 12]);
     cache.close();
   } finally {
     Bun.spawnSync(["umount", "-l", small]);
@@ -253,7 +253,7 @@ test("a chunk read in parts is fetched once, even before it reaches the disk", a
     release?.();
   }
   expect(objects.gets).toBe(1);
-  await kept(path, [1]);
+  await untilCached(path, [1]);
   cache.close();
 });
 

@@ -17,8 +17,8 @@ const REQUEST_BYTES = 64 * KIB;
 /** Bounds the memory for a very large cache, at about 200 bytes each. A forgotten object only starts counting again. */
 const OBJECTS_MAX = 262_144;
 /** The latest ranges stay in memory, so that the rest of their object can be fetched without them. They go after an idle time. */
-const KEPT_MAX_BYTES = 32 * MIB;
-const KEPT_IDLE_MS = 5_000;
+const CACHED_MAX_BYTES = 32 * MIB;
+const CACHED_IDLE_MS = 5_000;
 
 interface Range {
   readonly start: number;
@@ -48,7 +48,7 @@ export class RangeReads {
   #demandedBytes = 0;
   /** The kept pieces, the oldest first. */
   #pieces: Piece[] = [];
-  #keptBytes = 0;
+  #cachedBytes = 0;
   #expiry: ReturnType<typeof setTimeout> | null = null;
 
   /** `onEarned` is called when an object should be cached. */
@@ -106,13 +106,13 @@ export class RangeReads {
 
   #keep(piece: Piece): void {
     this.#pieces.push(piece);
-    this.#keptBytes += weightOf(piece);
-    while (this.#keptBytes > KEPT_MAX_BYTES) this.#keptBytes -= weightOf(this.#pieces.shift() as Piece);
+    this.#cachedBytes += weightOf(piece);
+    while (this.#cachedBytes > CACHED_MAX_BYTES) this.#cachedBytes -= weightOf(this.#pieces.shift() as Piece);
     this.#expiry ??= setTimeout(() => {
       this.#expiry = null;
       this.#pieces = [];
-      this.#keptBytes = 0;
-    }, KEPT_IDLE_MS).unref();
+      this.#cachedBytes = 0;
+    }, CACHED_IDLE_MS).unref();
     this.#expiry.refresh();
   }
 
@@ -137,7 +137,7 @@ export class RangeReads {
     this.#inFlight.delete(name);
     if (this.#takeDemand(name) === undefined) return;
     this.#pieces = this.#pieces.filter((piece) => piece.name !== name);
-    this.#keptBytes = this.#pieces.reduce((sum, piece) => sum + weightOf(piece), 0);
+    this.#cachedBytes = this.#pieces.reduce((sum, piece) => sum + weightOf(piece), 0);
   }
 }
 

@@ -291,13 +291,13 @@ describe("a batch", () => {
     const { cluster, objects, store } = await filled();
     const late = Promise.withResolvers<void>();
     objects.late = late.promise;
-    const [keptAtOnce, keptLater] = IDS;
-    const deleting = store.deleteBatch(BATCH, (id) => id === keptAtOnce || (id === keptLater && cluster.marks().length > 0));
+    const [sparedAtOnce, sparedLater] = IDS;
+    const deleting = store.deleteBatch(BATCH, (id) => id === sparedAtOnce || (id === sparedLater && cluster.marks().length > 0));
     await until(() => objects.objects.size < IDS.length, "the request");
-    expect(await store.put(keptAtOnce, BODY)).toEqual({ existed: true });
+    expect(await store.put(sparedAtOnce, BODY)).toEqual({ existed: true });
     late.resolve();
     expect(await deleting).toBe(IDS.length - 2);
-    expect([[...objects.objects.keys()].sort(), cluster.marks()]).toEqual([[keptAtOnce.toHex(), keptLater.toHex()], []]);
+    expect([[...objects.objects.keys()].sort(), cluster.marks()]).toEqual([[sparedAtOnce.toHex(), sparedLater.toHex()], []]);
   });
 
   test("is not sent while etcd has no space for its marks", async () => {

@@ -314,13 +314,13 @@ export class EtcdClient {
    * @returns how many seconds the lease lasts from the call on; 0: it is over @throws GrpcError
    */
   async keepLease(id: bigint, probeKey: string, timeoutMs: number): Promise<number> {
-    const [kept, read] = await Promise.all([
+    const [renewed, read] = await Promise.all([
       this.#call("/etcdserverpb.Lease/LeaseKeepAlive", encodeLease(id), timeoutMs).then(decodeLease),
       this.#call(RANGE, encodeRange(probeKey, undefined, { limit: 1, keysOnly: true }), timeoutMs).then(decodeRange),
     ]);
     this.#committed = read.revision;
-    if (kept.term !== read.term) throw new GrpcError(UNAVAILABLE, "etcd's leader changed during a keep-alive");
-    return kept.ttlSeconds;
+    if (renewed.term !== read.term) throw new GrpcError(UNAVAILABLE, "etcd's leader changed during a keep-alive");
+    return renewed.ttlSeconds;
   }
 
   async revokeLease(id: bigint): Promise<void> {

@@ -5,7 +5,7 @@ import type { EtcdClient } from "../etcd/client.ts";
 import { isAccessDenied } from "../etcd/grpc.ts";
 
 /** Revisions are kept for this many ticks (30 s of housekeeping), so that a watch can resume after a short outage. */
-const KEPT_TICKS = 15;
+const HISTORY_TICKS = 15;
 /** Ticks until a denied compaction is tried again (5 minutes): an operator may have granted the role. */
 const DENIED_TICKS = 150;
 
@@ -25,7 +25,7 @@ export class EtcdCompactor {
   /** `revision` is the newest that this node knows. `isResponsible` marks the one node that compacts for all. @throws GrpcError */
   async tick(revision: number, isResponsible: boolean): Promise<void> {
     this.#revisions.push(revision);
-    const old = this.#revisions.length > KEPT_TICKS ? this.#revisions.shift() : undefined;
+    const old = this.#revisions.length > HISTORY_TICKS ? this.#revisions.shift() : undefined;
     if (this.#ticksToSkip-- > 0 || !isResponsible || old === undefined || old <= this.#compacted) return;
     try {
       await this.#etcd.compact(old);

@@ -82,7 +82,7 @@ export const Key = {
   /** The namespace's id, in hexadecimal. */
   ns: keyKind("ns", "TENANT", "NAMESPACE"),
   /** The namespace is deleted, and can be revived until this time. */
-  kept: keyKind("kept", "TENANT", "NAMESPACE"),
+  retired: keyKind("kept", "TENANT", "NAMESPACE"),
   /** Inode numbers below this one may have been granted. */
   inos: keyKind("inos", "TENANT", "NAMESPACE"),
   /** The namespace's log is truncated up to this delta. */
@@ -165,12 +165,12 @@ export function parseHas(text: string | null, mark: string): number {
 }
 
 /** `untilSec` is Unix time. `mark` (hexadecimal) keeps a stale key from hiding a later namespace of the same name. */
-export function formatKept(untilSec: number, mark: string): string {
+export function formatRetired(untilSec: number, mark: string): string {
   return `${untilSec} ${mark}`;
 }
 
 /** The time until which the namespace with this mark is kept, or null if it is not deleted. */
-export function parseKept(text: string | null, mark: string): number | null {
+export function parseRetired(text: string | null, mark: string): number | null {
   const [untilSec, of] = (text ?? "").split(" ");
   return of === mark ? Number(untilSec) : null;
 }

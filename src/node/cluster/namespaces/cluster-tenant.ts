@@ -1,16 +1,16 @@
-/** A tenant that a cluster's node serves: its deleted namespaces are kept by kept-namespaces.ts. */
+/** A tenant that a cluster's node serves: its deleted namespaces are kept by retired-namespaces.ts. */
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import type { MetadataEngine } from "#node/metadata/engine.ts";
 import { Tenant, type TenantSettings } from "#node/tenant/tenant.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
-import { KeepingEngine, type KeepingParts } from "./kept-namespaces.ts";
+import { RetiringEngine, type RetiringParts } from "./retired-namespaces.ts";
 
 export class ClusterTenant extends Tenant {
-  readonly #engine: KeepingEngine;
+  readonly #engine: RetiringEngine;
   readonly #etcdQuota: EtcdQuota;
 
-  constructor(name: string, engine: MetadataEngine, chunks: ChunkStore, settings: TenantSettings, parts: KeepingParts) {
-    const keeping = new KeepingEngine(engine, parts);
+  constructor(name: string, engine: MetadataEngine, chunks: ChunkStore, settings: TenantSettings, parts: RetiringParts) {
+    const keeping = new RetiringEngine(engine, parts);
     super(name, keeping, chunks, settings);
     this.#engine = keeping;
     this.#etcdQuota = parts.etcdQuota;

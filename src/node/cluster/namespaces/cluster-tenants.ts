@@ -7,16 +7,16 @@ import type { Findings } from "#node/health/findings.ts";
 import type { MetadataEngine } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { Tenant, TenantSettings } from "#node/tenant/tenant.ts";
-import { Key, parseKept } from "../layout/key-layout.ts";
+import { Key, parseRetired } from "../layout/key-layout.ts";
 import type { LocalShards, Tenants } from "../member.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { ClusterTenant } from "./cluster-tenant.ts";
-import type { KeepingParts } from "./kept-namespaces.ts";
+import type { RetiringParts } from "./retired-namespaces.ts";
 
 /** Poll interval while the databases of a tenant that this node has lost are closing. */
 const CLOSING_POLL_MS = 100;
 
-export interface ClusterTenantsOptions extends KeepingParts {
+export interface ClusterTenantsOptions extends RetiringParts {
   readonly state: ClusterState;
   readonly keys: Pick<KeyStore, "isShredded">;
   readonly findings: Findings;
@@ -43,7 +43,7 @@ export class ClusterTenants implements Tenants {
   isLive(tenant: string, namespace: string, id: string): boolean {
     const { state } = this.#options;
     const of = `${tenant}/${namespace}`;
-    return state.text(Key.ns.below() + of) === id && parseKept(state.text(Key.kept.below() + of), id) === null;
+    return state.text(Key.ns.below() + of) === id && parseRetired(state.text(Key.retired.below() + of), id) === null;
   }
 
   async existing(tenant: string, namespaces: readonly GrantedNamespace[]): Promise<GrantedNamespace[]> {
@@ -53,7 +53,7 @@ export class ClusterTenants implements Tenants {
   follows(tenant: string, namespace: string): boolean {
     const { state, logs, findings, isRunning } = this.#options;
     const of = `${tenant}/${namespace}`;
-    const isLive = parseKept(state.text(Key.kept.below() + of), state.text(Key.ns.below() + of) ?? "") === null;
+    const isLive = parseRetired(state.text(Key.retired.below() + of), state.text(Key.ns.below() + of) ?? "") === null;
     return isRunning() && isLive && logs.follows(tenant, namespace) && !findings.hasShard(tenant, namespace);
   }
 

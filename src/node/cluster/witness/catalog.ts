@@ -2,7 +2,7 @@
 import { z } from "zod";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { readStateFile } from "#node/datadir/state-file.ts";
-import { Key, parseHas, parseKept } from "../layout/key-layout.ts";
+import { Key, parseHas, parseRetired } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 
 const catalogSchema = z.object({
@@ -30,7 +30,7 @@ export function catalogOf(state: Pick<ClusterState, "text" | "below">, node: str
     const has = (member: string): number => parseHas(state.text(Key.has.below(member) + path), mark);
     const base = Number(state.text(Key.base.below() + path) ?? 0);
     const isWritten = base > 0 || members.some((member) => has(member) > 0);
-    return { path, mark, untilSec: parseKept(state.text(Key.kept.below() + path), mark), isWritten, isStale: has(node) < base };
+    return { path, mark, untilSec: parseRetired(state.text(Key.retired.below() + path), mark), isWritten, isStale: has(node) < base };
   });
   return { renamed: [...state.below(Key.names.below())], namespaces };
 }

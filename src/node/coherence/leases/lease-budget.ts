@@ -17,7 +17,7 @@ const SESSION_LEASES_MAX = 262_144;
  */
 const TENANT_LEASES_MAX = Number(process.env.KISEKI_DEBUG_LEASES_MAX) || 2_097_152;
 /** Reclaiming starts above this part of a limit. The rest serves the requests that come first. */
-const KEPT_PART = 7 / 8;
+const RECLAIM_ABOVE_PART = 7 / 8;
 /** Recalls in one turn of the event loop. Each takes the node up to a millisecond. */
 const RECALLS_PER_TURN = 8;
 /** After this long without a grant, leases weigh twice their number. */
@@ -67,7 +67,7 @@ export class LeaseBudget {
   }
 
   get #isDue(): boolean {
-    return this.#nearLimit.size > 0 || this.used >= this.#max * KEPT_PART;
+    return this.#nearLimit.size > 0 || this.used >= this.#max * RECLAIM_ABOVE_PART;
   }
 
   /** The caller may be inside a commit, which relies on the leases that it has just granted. */
@@ -102,11 +102,11 @@ export class LeaseBudget {
 }
 
 function hasManyLeases({ leaseCount }: Holder): boolean {
-  return leaseCount >= SESSION_LEASES_MAX * KEPT_PART;
+  return leaseCount >= SESSION_LEASES_MAX * RECLAIM_ABOVE_PART;
 }
 
 function hasManyExclusive({ exclusiveCount }: Holder): boolean {
-  return exclusiveCount >= SESSION_EXCLUSIVE_MAX * KEPT_PART;
+  return exclusiveCount >= SESSION_EXCLUSIVE_MAX * RECLAIM_ABOVE_PART;
 }
 
 /** The candidate with the greatest weight, or undefined if none has any weight. */

@@ -95,7 +95,7 @@ test.each([
   expect(served).toEqual(expected);
 });
 
-test("a kept turn outlasts one commit, and only its holder can keep it", async () => {
+test("an extended turn outlasts one commit, and only its holder can keep it", async () => {
   const { queues, sessions, served } = await queueOf(3);
   for (const session of sessions) queues.keep(session, INO);
   const counts: number[] = [];
@@ -108,7 +108,7 @@ test("a kept turn outlasts one commit, and only its holder can keep it", async (
   expect(counts).toEqual([1, 2, 3]);
 });
 
-test("a kept turn ends when its commit has waited 1 s for a recall", async () => {
+test("an extended turn ends when its commit has waited 1 s for a recall", async () => {
   const { queues, sessions, served } = await queueOf(2);
   queues.keep(sessions[0], INO);
   queues.committed(sessions[0], [INO], Promise.withResolvers().promise);

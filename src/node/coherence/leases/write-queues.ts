@@ -16,7 +16,7 @@ const TURN_MAX_MS = 10_000;
 /** Limit for a session that only sent a commit. Older clients never leave a queue, and may not retry. */
 const UNCLAIMED_TURN_MAX_MS = 1_000;
 /** A kept turn ends if its commit waits this long for recalls: an acknowledgement may depend on a call that waits in this queue. */
-const KEPT_RECALL_MAX_MS = 1_000;
+const EXTENDED_RECALL_MAX_MS = 1_000;
 /** A request waits this long at most, far below a client's timeout. The session keeps its place. */
 const WAIT_MAX_MS = 5_000;
 /** Places of one session in one namespace. Bounds the node's memory; beyond it a session retries without a turn. */
@@ -35,7 +35,7 @@ interface Place<Who> {
   /** The session's kernel may hold a directory's lock while it waits. */
   locksDirectory: boolean;
   /** The turn outlasts the next commit. */
-  isKept: boolean;
+  isExtended: boolean;
   readonly waiters: Set<() => void>;
 }
 
@@ -73,20 +73,20 @@ export class WriteQueues<Who extends Contender> {
   /** Has no effect unless the session has the turn, and does not extend its time limit. */
   keep(who: Who, ino: number): void {
     const holder = this.#queues.get(ino)?.places[0];
-    if (holder?.who === who) holder.isKept = true;
+    if (holder?.who === who) holder.isExtended = true;
   }
 
   /** The session's commit is applied, and its response waits for `recalls`. */
   committed(who: Who, inos: readonly number[], recalls: Promise<unknown> | null): void {
     for (const ino of inos) {
       const holder = this.#queues.get(ino)?.places[0];
-      if (holder?.who !== who || !holder.isKept) {
+      if (holder?.who !== who || !holder.isExtended) {
         this.leave(who, [ino]);
         continue;
       }
-      holder.isKept = false;
+      holder.isExtended = false;
       if (recalls === null) continue;
-      const timer = setTimeout(() => this.leave(who, [ino]), KEPT_RECALL_MAX_MS).unref();
+      const timer = setTimeout(() => this.leave(who, [ino]), EXTENDED_RECALL_MAX_MS).unref();
       void recalls.then(() => clearTimeout(timer));
     }
   }
@@ -135,7 +135,7 @@ export class WriteQueues<Who extends Contender> {
     const count = this.#placeCounts.get(who) ?? 0;
     if (count >= SESSION_PLACES_MAX) return null;
     this.#placeCounts.set(who, count + 1);
-    const place: Place<Who> = { who, isClaimed: false, locksDirectory: false, isKept: false, waiters: new Set() };
+    const place: Place<Who> = { who, isClaimed: false, locksDirectory: false, isExtended: false, waiters: new Set() };
     queue.places.push(place);
     return place;
   }

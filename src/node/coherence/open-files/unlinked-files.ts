@@ -1,7 +1,7 @@
 /**
  * Keeps the deleted files of one namespace while a mount may have them open, and frees them afterwards.
  *
- * A kept file has all its records, and an orphan record of the node's own session. A mount that removes a file's last name writes that record and a link
+ * A preserved file has all its records, and an orphan record of the node's own session. A mount that removes a file's last name writes that record and a link
  * count of 0; the node turns this into a plain deletion when no other mount can have the file open. It turns a plain deletion (the last close of the
  * deleting mount, the end of its session, a late batch, an older release) into an orphan record when another mount can.
  */
@@ -30,7 +30,7 @@ import type { Mounts } from "./mounts.ts";
 const FILES_AT_ONCE = 256;
 /** Delay before another attempt when the shard has failed. */
 const RETRY_MS = 5_000;
-const KEPT_PREFIX = orphanPrefix(NODE_SESSION_ID);
+const UNLINKED_PREFIX = orphanPrefix(NODE_SESSION_ID);
 
 export interface UnlinkedFilesOptions {
   readonly shard: Shard;
@@ -42,10 +42,10 @@ export interface UnlinkedFilesOptions {
 
 export class UnlinkedFiles {
   readonly #options: UnlinkedFilesOptions;
-  readonly #kept = new Set<number>();
-  /** Kept by the node's previous run, for sessions that are not known. */
+  readonly #preserved = new Set<number>();
+  /** Preserved by the node's previous run, for sessions that are not known. */
   readonly #inherited = new Set<number>();
-  /** Kept files that may have no opener left. */
+  /** Preserved files that may have no opener left. */
   readonly #candidates = new Set<number>();
   /** Deletions in flight. Each resolves when it is applied or refused. */
   readonly #deleting = new Map<number, Promise<void>>();
@@ -69,7 +69,7 @@ export class UnlinkedFiles {
 
   /** A write-behind batch of such a file could arrive after it is freed, and a batch deletes files without asking. */
   forbidsExclusive(session: Session, ino: number): boolean {
-    return this.#kept.has(ino) || this.#options.leases.openers.isHeld(ino, session);
+    return this.#preserved.has(ino) || this.#options.leases.openers.isHeld(ino, session);
   }
 
   /** The session has these files open. Those that exist when this resolves stay until it releases them. */
@@ -94,7 +94,7 @@ export class UnlinkedFiles {
   commit(by: Session | null, request: CommitRequest): Promise<CommitOutcome> {
     this.#load();
     const { delta } = request;
-    const unlinked = delta.puts.flatMap(({ key }) => (isKeptKey(key) ? [inodeOfOrphanKey(key)] : []));
+    const unlinked = delta.puts.flatMap(({ key }) => (isUnlinkedKey(key) ? [inodeOfOrphanKey(key)] : []));
     const deleted = delta.deletePrefixes.filter(isInodePrefix).map(inodeOfKey);
     if (unlinked.length + deleted.length === 0) return this.#commitUnlessRelinked(request);
     return this.#commitDeletion(by, request, unlinked, deleted);
@@ -110,29 +110,30 @@ export class UnlinkedFiles {
     };
     for (const ino of inos) this.#deleting.set(ino, promise);
     try {
-      const kept = new Set(unlinked.filter((ino) => this.#mayBeOpen(ino, by)));
-      for (const ino of deleted) if (this.#mayBeOpen(ino, by) && (await this.#isFile(ino, delta))) kept.add(ino);
+      const preserved = new Set(unlinked.filter((ino) => this.#mayBeOpen(ino, by)));
+      for (const ino of deleted) if (this.#mayBeOpen(ino, by) && (await this.#isFile(ino, delta))) preserved.add(ino);
       const onApplied = (isReplay: boolean): void => {
         request.onApplied?.(isReplay);
         settle();
         if (by !== null) for (const ino of unlinked) this.#options.leases.release(by, ino);
-        for (const ino of kept) this.#kept.add(ino);
-        this.review(kept);
+        for (const ino of preserved) this.#preserved.add(ino);
+        this.review(preserved);
       };
-      return await this.#commitUnlessRelinked({ ...request, delta: rewrite(delta, unlinked, deleted, kept), onApplied });
+      return await this.#commitUnlessRelinked({ ...request, delta: rewrite(delta, unlinked, deleted, preserved), onApplied });
     } finally {
       settle();
     }
   }
 
-  /** After a plain deletion, the link count of a kept file is still 1, and its opener would give it a new name. @throws NodeError "not_found" */
+  /** After a plain deletion, the link count of a preserved file is still 1, and its opener would give it a new name. @throws NodeError "not_found" */
   #commitUnlessRelinked(request: CommitRequest): Promise<CommitOutcome> {
     const { shard } = this.#options;
     const { delta } = request;
-    const linked = this.#kept.size === 0 ? [] : delta.puts.filter(({ key, link }) => key[0] === KEY_KIND_DENTRY && this.#kept.has(link));
+    const linked =
+      this.#preserved.size === 0 ? [] : delta.puts.filter(({ key, link }) => key[0] === KEY_KIND_DENTRY && this.#preserved.has(link));
     if (linked.length === 0) return shard.commit(request);
     // Checks, and not a refusal: a repeated delta that was applied before the deletion must still succeed.
-    const guards = linked.map(({ link }): Check => ({ kind: "absent", key: keptKey(link) }));
+    const guards = linked.map(({ link }): Check => ({ kind: "absent", key: unlinkedKey(link) }));
     return shard.commit({ ...request, delta: { ...delta, checks: [...delta.checks, ...guards] } }).then((outcome) => {
       if (outcome.ok) return outcome;
       const failed = outcome.failed.filter((index) => index < delta.checks.length);
@@ -167,10 +168,10 @@ export class UnlinkedFiles {
     return (await shard.range(regions, prefixEnd(regions), 1, 1)).records.length > 0;
   }
 
-  /** Frees those of these files that are kept and have no opener left. */
-  review(inos: Iterable<number> = this.#kept): void {
-    if (this.#kept.size === 0) return;
-    for (const ino of inos) if (this.#kept.has(ino)) this.#candidates.add(ino);
+  /** Frees those of these files that are preserved and have no opener left. */
+  review(inos: Iterable<number> = this.#preserved): void {
+    if (this.#preserved.size === 0) return;
+    for (const ino of inos) if (this.#preserved.has(ino)) this.#candidates.add(ino);
     if (this.#candidates.size > 0 && !this.#isRunning) void this.#run();
   }
 
@@ -188,7 +189,7 @@ export class UnlinkedFiles {
 
   async #free(candidates: readonly number[]): Promise<void> {
     const { leases, shard } = this.#options;
-    const isUnused = (ino: number): boolean => this.#kept.has(ino) && !this.#isAwaited(ino) && !leases.openers.mayBeOpen(ino, null);
+    const isUnused = (ino: number): boolean => this.#preserved.has(ino) && !this.#isAwaited(ino) && !leases.openers.mayBeOpen(ino, null);
     const unused = candidates.filter(isUnused);
     this.#freeing = new Set(unused);
     try {
@@ -196,12 +197,12 @@ export class UnlinkedFiles {
       await leases.touch(null, unused);
       const inos = unused.filter(isUnused);
       if (inos.length === 0) return;
-      await this.delete(inos.map(keptKey), inos);
+      await this.delete(inos.map(unlinkedKey), inos);
       // A file that was opened at the last moment is still kept, and its release triggers another attempt.
-      const records = await shard.get(inos.map(keptKey));
+      const records = await shard.get(inos.map(unlinkedKey));
       for (const [i, ino] of inos.entries()) {
         if (records?.[i] !== null) continue;
-        this.#kept.delete(ino);
+        this.#preserved.delete(ino);
         this.#inherited.delete(ino);
       }
     } finally {
@@ -209,23 +210,23 @@ export class UnlinkedFiles {
     }
   }
 
-  /** Loads the kept files at the first use of the namespace, because shards are opened on demand. */
+  /** Loads the preserved files at the first use of the namespace, because shards are opened on demand. */
   #load(): void {
-    this.#loading ??= this.#readKept().catch((error: unknown) =>
+    this.#loading ??= this.#readPreserved().catch((error: unknown) =>
       retryLater(error, () => {
         this.#loading = null;
       }),
     );
   }
 
-  async #readKept(): Promise<void> {
-    for (let from = KEPT_PREFIX, more = true; more; ) {
-      const page = await this.#options.shard.range(from, prefixEnd(KEPT_PREFIX), FILES_AT_ONCE, MIB);
+  async #readPreserved(): Promise<void> {
+    for (let from = UNLINKED_PREFIX, more = true; more; ) {
+      const page = await this.#options.shard.range(from, prefixEnd(UNLINKED_PREFIX), FILES_AT_ONCE, MIB);
       for (const { key } of page.records) {
         from = Buffer.concat([key, new Uint8Array(1)]);
         const ino = inodeOfOrphanKey(key);
         if (ino <= ROOT_INO) continue;
-        this.#kept.add(ino);
+        this.#preserved.add(ino);
         this.#inherited.add(ino);
       }
       more = page.more && page.records.length > 0;
@@ -234,20 +235,20 @@ export class UnlinkedFiles {
   }
 }
 
-function keptKey(ino: number): Uint8Array {
+function unlinkedKey(ino: number): Uint8Array {
   return orphanKey(NODE_SESSION_ID, ino);
 }
 
-function isKeptKey(key: Uint8Array): boolean {
-  return inodeOfOrphanKey(key) > ROOT_INO && KEPT_PREFIX.every((byte, i) => key[i] === byte);
+function isUnlinkedKey(key: Uint8Array): boolean {
+  return inodeOfOrphanKey(key) > ROOT_INO && UNLINKED_PREFIX.every((byte, i) => key[i] === byte);
 }
 
-/** The delta that keeps the files in `kept`, and deletes the others. */
-function rewrite(delta: Delta, unlinked: readonly number[], deleted: readonly number[], kept: ReadonlySet<number>): Delta {
-  const freed = new Set(unlinked.filter((ino) => !kept.has(ino)));
-  const spared = new Set(deleted.filter((ino) => kept.has(ino)));
+/** The delta that keeps the files in `preserved`, and deletes the others. */
+function rewrite(delta: Delta, unlinked: readonly number[], deleted: readonly number[], preserved: ReadonlySet<number>): Delta {
+  const freed = new Set(unlinked.filter((ino) => !preserved.has(ino)));
+  const spared = new Set(deleted.filter((ino) => preserved.has(ino)));
   if (freed.size + spared.size === 0) return delta;
-  const orphans = [...spared].map((ino): Put => ({ key: keptKey(ino), link: ino, chunks: [], value: new Uint8Array() }));
+  const orphans = [...spared].map((ino): Put => ({ key: unlinkedKey(ino), link: ino, chunks: [], value: new Uint8Array() }));
   return {
     ...delta,
     puts: [...delta.puts.filter(({ key }) => !freed.has(inodeOfKey(key) || inodeOfOrphanKey(key))), ...orphans],

@@ -219,7 +219,7 @@ test.each(Object.keys(INTERRUPTIONS))("[SHARE-8, SHARE-10] %s does not use up a 
   void tenant.locks.lock(other, { ns: NS, ino: ORPHAN, action: "try", isFlock: false, lock }).then(() => {
     isLocked = true;
   });
-  const kept = () => ({
+  const surviving = () => ({
     ranges: !session.mayHaveLostRanges,
     batches: tenant.namespace(NS).leases.exclusive.mayHaveBatches(session),
     locks: !isLocked,
@@ -229,9 +229,9 @@ test.each(Object.keys(INTERRUPTIONS))("[SHARE-8, SHARE-10] %s does not use up a 
   });
   await INTERRUPTIONS[name]();
   await pass(3_000);
-  expect(kept()).toEqual({ ranges: true, batches: true, locks: true, openFiles: true, credit: true, session: true });
+  expect(surviving()).toEqual({ ranges: true, batches: true, locks: true, openFiles: true, credit: true, session: true });
   await pass(2 * MINUTE_MS);
-  expect(Object.values(kept())).not.toContain(true);
+  expect(Object.values(surviving())).not.toContain(true);
 });
 
 test("[ATOMIC-7] a delta that arrived on a replaced connection is not applied", async () => {
@@ -259,13 +259,13 @@ test("[SPACE-2] after a restart, chunks of any age are kept only for a session w
     session.mark(HOLDS_DUPLICATES, true);
     return session;
   };
-  const isKeptAfterRestart = async (): Promise<boolean> => {
+  const survivesRestart = async (): Promise<boolean> => {
     await pass(MINUTE_MS / 2);
     restart();
     return tenant.holds.isExpected(longAgoMs);
   };
   tenant.holds.settle(uploadDuplicate().id, [CHUNK], true);
-  expect(await isKeptAfterRestart()).toBeFalse();
+  expect(await survivesRestart()).toBeFalse();
   uploadDuplicate();
-  expect([await isKeptAfterRestart(), await isKeptAfterRestart()]).toEqual([true, true]);
+  expect([await survivesRestart(), await survivesRestart()]).toEqual([true, true]);
 });

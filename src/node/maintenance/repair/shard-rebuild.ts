@@ -3,7 +3,7 @@ import { Database } from "bun:sqlite";
 import { writeFileSync } from "node:fs";
 import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
 import { inodeKey, inodeOfKey, isAttrKey, isRegionKey, KEY_KIND_DENTRY, regionPrefix } from "#common/protocol/model/record-keys.ts";
-import { deadBytesOf } from "#node/metadata/history/kept-bytes.ts";
+import { deadBytesOf } from "#node/metadata/history/retained-bytes.ts";
 import { createHistoryTables, storeHold } from "#node/metadata/history/tables.ts";
 import { emptyShardFile } from "#node/metadata/tables/database.ts";
 import { Losses, listed, Unrepairable } from "./losses.ts";

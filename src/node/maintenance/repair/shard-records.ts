@@ -6,7 +6,7 @@ import type { Database, Statement } from "bun:sqlite";
 import { discard } from "#common/discard.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { inodeKey, inodeOfKey, isAttrKey, isFileRecordKey } from "#common/protocol/model/record-keys.ts";
-import { KEPT_COUNTERS_MIN_BYTES } from "#node/metadata/history/history.ts";
+import { RETAINED_COUNTERS_MIN_BYTES } from "#node/metadata/history/history.ts";
 import { recordCrc } from "#node/metadata/tables/database.ts";
 import type { Losses } from "./losses.ts";
 import type { Row, Tree } from "./trees.ts";
@@ -34,7 +34,7 @@ interface Stored extends Remains {
 
 const NO_VALUE = new Uint8Array();
 /** Counters cannot fail a checksum, so lost ones read as those of an unchanged directory. */
-const NO_COUNTERS = Buffer.from("null".padEnd(KEPT_COUNTERS_MIN_BYTES));
+const NO_COUNTERS = Buffer.from("null".padEnd(RETAINED_COUNTERS_MIN_BYTES));
 
 /** The entries of the index that no trusted row matches. There are as many as the fault has touched. */
 const UNMATCHED = `

@@ -1,7 +1,7 @@
 /** Counts the chunk references of a rebuilt shard again. The triggers of the new database derive the sums from them. */
 import type { Database } from "bun:sqlite";
 import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
-import { countSlice, prepareKeptStatements } from "#node/metadata/history/kept-bytes.ts";
+import { countSlice, prepareRetainedStatements } from "#node/metadata/history/retained-bytes.ts";
 import { encodeChunkList, readableIds } from "#node/metadata/tables/chunk-list.ts";
 import type { Losses } from "./losses.ts";
 import type { Tree } from "./trees.ts";
@@ -53,8 +53,8 @@ export function countReferences(db: Database, old: Tree, isHalfReleased: boolean
   }
   db.run("UPDATE chunk_refs SET since = ? WHERE refs = 0", [Date.now()]);
   if (!hasHistory) return;
-  const kept = prepareKeptStatements(db);
-  while (countSlice(kept));
+  const retained = prepareRetainedStatements(db);
+  while (countSlice(retained));
 }
 
 function surplusOf(db: Database, old: Tree): Uint8Array[] {

@@ -7,7 +7,7 @@
  *   commands.ts    creation, holds and deletion as deltas
  *   reader.ts      reads a snapshot
  *   purge.ts       frees the rows of deleted snapshots
- *   kept-bytes.ts  counts the bytes that only snapshots keep
+ *   retained-bytes.ts  counts the bytes that only snapshots keep
  *
  * All changes stand inside a transaction of the shard.
  */
@@ -18,8 +18,8 @@ import type { StoredSnapshot } from "../engine.ts";
 import type { ChunkSizes } from "../tables/chunk-sizes.ts";
 import type { RecordTotal, Statements } from "../tables/database.ts";
 import type { SnapshotCommand } from "./commands.ts";
-import { countSlice } from "./kept-bytes.ts";
 import { purgeSlice } from "./purge.ts";
+import { countSlice } from "./retained-bytes.ts";
 import {
   createHistoryTables,
   type HistoryStatements,
@@ -31,8 +31,8 @@ import {
 
 /** The key in `meta` for the id of the newest snapshot ever created. */
 const LAST_ID = "snapshotId";
-/** Kept counters are padded to this size, so that quotas count about as much as their row takes. */
-export const KEPT_COUNTERS_MIN_BYTES = 48;
+/** Retained counters are padded to this size, so that quotas count about as much as their row takes. */
+export const RETAINED_COUNTERS_MIN_BYTES = 48;
 
 export class History {
   readonly #db: Database;
@@ -47,7 +47,7 @@ export class History {
   #listError: NodeError | null = null;
   #isPurging = false;
   #isCounting = false;
-  #keptBytes: number | null = null;
+  #retainedBytes: number | null = null;
 
   constructor(db: Database, live: Statements, sizes: ChunkSizes, total: RecordTotal) {
     this.#sizes = sizes;
@@ -74,18 +74,18 @@ export class History {
 
   /** Call before each change of the shard. */
   invalidate(): void {
-    this.#keptBytes = null;
+    this.#retainedBytes = null;
   }
 
-  /** See Shard.keptBytes. */
-  get keptBytes(): number {
-    this.#keptBytes ??= this.#statements?.keptBytes.get()?.bytes ?? 0;
-    return this.#keptBytes;
+  /** See Shard.retainedBytes. */
+  get retainedBytes(): number {
+    this.#retainedBytes ??= this.#statements?.retainedBytes.get()?.bytes ?? 0;
+    return this.#retainedBytes;
   }
 
-  /** Whether the chunk counts in keptBytes, if it is referenced. */
+  /** Whether the chunk counts in retainedBytes, if it is referenced. */
   keepsAlone(id: Uint8Array): boolean {
-    return this.#statements !== null && this.#statements.isKeptOnly.get(id) !== null;
+    return this.#statements !== null && this.#statements.isRetainedOnly.get(id) !== null;
   }
 
   close(): void {
@@ -140,7 +140,7 @@ export class History {
     const { chargedBytes, isSized } = this.#sizes.sums;
     // More deltas can follow in the same batch.
     this.#sizes.invalidate();
-    return isSized && !this.#isCounting ? Math.max(0, this.#total.bytes + chargedBytes - (this.sql.keptBytes.get()?.bytes ?? 0)) : null;
+    return isSized && !this.#isCounting ? Math.max(0, this.#total.bytes + chargedBytes - (this.sql.retainedBytes.get()?.bytes ?? 0)) : null;
   }
 
   #delete(id: number, seq: number): void {
@@ -171,14 +171,14 @@ export class History {
     if (this.#snapshots.length === 0) return;
     const version = this.sql.lastDeath.get(ino)?.died ?? 0;
     if (!this.sees(version, died)) return;
-    const value = Buffer.from(JSON.stringify(this.#live.counters.get(ino)).padEnd(KEPT_COUNTERS_MIN_BYTES));
+    const value = Buffer.from(JSON.stringify(this.#live.counters.get(ino)).padEnd(RETAINED_COUNTERS_MIN_BYTES));
     this.sql.keepCounters.run(ino, died, version, value);
     this.#total.bytes += value.length;
   }
 
   countersAt(ino: number, seq: number): Counters | null {
-    const kept = this.sql.firstAfter.get(ino, seq);
-    return kept === null ? this.#live.counters.get(ino) : (JSON.parse(new TextDecoder().decode(kept.value)) as Counters | null);
+    const retained = this.sql.firstAfter.get(ino, seq);
+    return retained === null ? this.#live.counters.get(ino) : (JSON.parse(new TextDecoder().decode(retained.value)) as Counters | null);
   }
 
   /** Records the delta of a deferred delete. Returns what dropSeq will. */
@@ -197,7 +197,7 @@ export class History {
     this.#statements?.removeDropSeq.run(prefix);
   }
 
-  /** Rows of a deleted snapshot may remain, or rows that keptBytes lacks. */
+  /** Rows of a deleted snapshot may remain, or rows that retainedBytes lacks. */
   get hasWork(): boolean {
     return this.#isPurging || this.#isCounting;
   }

@@ -33,7 +33,7 @@ export function purgeSlice(
     const { chunks = null, bytes = 0 } = sql.deadChunks.get(row) ?? {};
     const ids = readableIds(chunks);
     const done = row === purge.row ? purge.done : 0;
-    // kept-bytes.ts counts a row until it is removed, so only one that exceeds a whole slice is left half released.
+    // retained-bytes.ts counts a row until it is removed, so only one that exceeds a whole slice is left half released.
     const end = ids.length - done > refsLeft && refsLeft < SLICE_REFS ? done : Math.min(ids.length, done + refsLeft);
     for (let i = done; i < end; i++) dropReference(live, ids.at(i), timeMs);
     refsLeft -= end - done;

@@ -11,7 +11,7 @@
 import type { Database, Statement } from "bun:sqlite";
 import type { StoredSnapshot } from "../engine.ts";
 import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION, type KeyedRecordRow, type RecordRow } from "../tables/database.ts";
-import { addKeptCounts, deadBytesOf, hasKeptCounts, type KeptStatements, prepareKeptStatements } from "./kept-bytes.ts";
+import { addRetainedCounts, deadBytesOf, hasRetainedCounts, prepareRetainedStatements, type RetainedStatements } from "./retained-bytes.ts";
 
 const SCHEMA = `
 CREATE TABLE snapshots(id INTEGER PRIMARY KEY, name TEXT NOT NULL, seq INTEGER NOT NULL, createdMs INTEGER NOT NULL, inodes INTEGER NOT NULL,
@@ -46,7 +46,7 @@ export interface DeadRow {
 
 type Blob = Uint8Array;
 
-export interface HistoryStatements extends KeptStatements {
+export interface HistoryStatements extends RetainedStatements {
   addSnapshot: Statement<unknown, [number, string, number, number, number, number, number | null]>;
   removeSnapshot: Statement<unknown, [number]>;
   keepRecord: Statement<unknown, [number, Blob]>;
@@ -86,13 +86,13 @@ export function createHistoryTables(db: Database): void {
 
 /** A release before 0.5.0 has created the tables. */
 export function lacksHistorySizes(db: Database): boolean {
-  return hasHistoryTables(db) && !hasKeptCounts(db);
+  return hasHistoryTables(db) && !hasRetainedCounts(db);
 }
 
 /** Call it in a transaction. Earlier releases still open the shard, and give their snapshots no size. */
 export function addHistorySizes(db: Database): void {
   db.run("ALTER TABLE snapshots ADD COLUMN bytes INTEGER");
-  addKeptCounts(db);
+  addRetainedCounts(db);
 }
 
 /** Reads the snapshots, oldest first. */
@@ -114,7 +114,7 @@ export function storeHold(db: Database, id: number, tag: string, isHeld: boolean
 
 export function prepareHistoryStatements(db: Database): HistoryStatements {
   return {
-    ...prepareKeptStatements(db),
+    ...prepareRetainedStatements(db),
     addSnapshot: db.prepare("INSERT INTO snapshots(id, name, seq, createdMs, inodes, token, bytes) VALUES(?, ?, ?, ?, ?, ?, ?)"),
     removeSnapshot: db.prepare("DELETE FROM snapshots WHERE id = ?"),
     keepRecord: db.prepare(`INSERT INTO history(key, died, version, link, crc, chunks, value)

@@ -112,9 +112,9 @@ test("a torn last entry is ignored, wherever it was torn", () => {
   journal.close();
   const file = readFileSync(`${path}-0`);
   const length = FRAME_HEADER_BYTES + entryBytes(effects(3));
-  for (let kept = 0; kept < length; kept++) {
+  for (let intact = 0; intact < length; intact++) {
     const torn = Buffer.from(file);
-    torn.fill(0, end + kept, end + length);
+    torn.fill(0, end + intact, end + length);
     // The entry's last bytes may be zeros themselves.
     const lost = !torn.equals(file);
     writeFileSync(`${path}-0`, torn);

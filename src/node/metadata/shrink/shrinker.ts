@@ -48,14 +48,14 @@ export class Shrinker {
   readonly #stopping = new AbortController();
   #running: Promise<void> | null = null;
   /** The unused bytes after the last run, for a database that cannot shrink. */
-  #keptBytes: number;
+  #remainingBytes: number;
   /** The unused bytes that deletions may leave without waiting; null unless the file is being cut. */
   #backlogBytes: number | null = null;
   #heldSinceMs: number | null = null;
 
   constructor(parts: ShrinkerParts) {
     this.#parts = parts;
-    this.#keptBytes = parts.file.canShrink ? 0 : parts.file.unusedBytes;
+    this.#remainingBytes = parts.file.canShrink ? 0 : parts.file.unusedBytes;
   }
 
   get isRunning(): boolean {
@@ -106,20 +106,20 @@ export class Shrinker {
 
   #isDue(): boolean {
     const { unusedBytes } = this.#parts.file;
-    this.#keptBytes = Math.min(this.#keptBytes, unusedBytes);
-    return unusedBytes - this.#keptBytes >= UNUSED_MIN_BYTES;
+    this.#remainingBytes = Math.min(this.#remainingBytes, unusedBytes);
+    return unusedBytes - this.#remainingBytes >= UNUSED_MIN_BYTES;
   }
 
   async #run(): Promise<void> {
     const { file, wal, commit, trimJournal } = this.#parts;
     await this.#pause(DELAY_MS);
     if (!this.#isDue()) return;
-    const keptBytes = file.canShrink ? 0 : file.unusedBytes;
+    const remainingBytes = file.canShrink ? 0 : file.unusedBytes;
     if (file.canShrink) await this.#cut();
     await commit(() => wal.requestCheckpoint());
     await commit(() => wal.trimAtCommit());
     trimJournal();
-    this.#keptBytes = keptBytes;
+    this.#remainingBytes = remainingBytes;
   }
 
   /** Pauses, and also waits for a backup: without checkpoints, each step would only add to the WAL. */

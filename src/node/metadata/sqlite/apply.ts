@@ -362,14 +362,14 @@ export function* newChunksOf(sql: Statements, drops: Drops, puts: Delta["puts"])
   for (const put of puts) {
     if (put.chunks.length === 0) continue;
     const old = readableChunks(drops.has(put.key) ? null : (sql.chunks.get(put.key)?.chunks ?? null));
-    const kept: string[] = [];
+    const unchanged: string[] = [];
     for (const id of put.chunks) {
       const name = chunkName(id);
-      if (old.has(name)) kept.push(name);
+      if (old.has(name)) unchanged.push(name);
       else added.set(name, id);
       if (++items % NAMES_STEP_ITEMS === 0) yield;
     }
-    for (const name of kept) old.delete(name);
+    for (const name of unchanged) old.delete(name);
     for (const name of old) dropped.add(name);
   }
   const unreferenced: Uint8Array[] = [];

@@ -7,7 +7,7 @@ import type { Delta, Put } from "#common/protocol/messages.ts";
 import { isChunkKeyKey } from "#common/protocol/model/namespace-epochs.ts";
 import { inodeKey, inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, isXattrKey, prefixEnd } from "#common/protocol/model/record-keys.ts";
 import type { Growth } from "../engine.ts";
-import { type History, KEPT_COUNTERS_MIN_BYTES } from "../history/history.ts";
+import { type History, RETAINED_COUNTERS_MIN_BYTES } from "../history/history.ts";
 import { chunkListBytes } from "../tables/chunk-list.ts";
 import { recordBytes, type SizedRow, type Statements } from "../tables/database.ts";
 import type { Drops } from "../tables/drops.ts";
@@ -36,14 +36,14 @@ export class GrowthMeter {
       if (!put.isAppend) puts.set(byteText(put.key), put);
       else {
         sum.content += put.value.length;
-        sum.upkeep += this.#keptBytes(this.#row(put.key));
+        sum.upkeep += this.#retainedBytes(this.#row(put.key));
       }
     }
     for (const { key, value, chunks } of puts.values()) {
       const old = this.#row(key);
       const change = recordBytes(key, value.length, chunkListBytes(chunks.length)) - (old?.bytes ?? 0);
       if (old === null && isAttrKey(key)) sum.inodes++;
-      sum.upkeep += this.#keptBytes(old);
+      sum.upkeep += this.#retainedBytes(old);
       sum.isRemoval ||= change < 0 && isRegionKey(key);
       if (change < 0) sum.freed -= change;
       else if (isRegionKey(key)) sum.content += change;
@@ -54,7 +54,7 @@ export class GrowthMeter {
     const deleted = this.#deleted(delta, puts);
     for (const row of deleted.values()) {
       sum.isRemoval = true;
-      sum.freed += row.bytes - this.#keptBytes(row);
+      sum.freed += row.bytes - this.#retainedBytes(row);
       if (isAttrKey(row.key)) sum.inodes--;
     }
     const counters = this.#counters(delta, puts, deleted);
@@ -68,7 +68,7 @@ export class GrowthMeter {
       inodes: Math.max(0, sum.inodes),
       contentBytes: afterFreed(sum.content),
       nameBytes: afterFreed(sum.names + sum.attributes - small),
-      upkeepBytes: afterFreed(sum.upkeep + small + counters.keptBytes),
+      upkeepBytes: afterFreed(sum.upkeep + small + counters.retainedBytes),
       isRemoval: sum.isRemoval,
       hasStrayCounters: counters.hasStray,
     };
@@ -79,7 +79,7 @@ export class GrowthMeter {
   }
 
   /** The size of a row that stays in the history when it is replaced or deleted. */
-  #keptBytes(row: SizedRow | null): number {
+  #retainedBytes(row: SizedRow | null): number {
     return row !== null && this.#history.sees(row.version, Number.POSITIVE_INFINITY) ? row.bytes : 0;
   }
 
@@ -102,18 +102,18 @@ export class GrowthMeter {
     { bumps, deletePrefixes }: Delta,
     puts: ReadonlyMap<string, Put>,
     deleted: ReadonlyMap<string, SizedRow>,
-  ): { keptBytes: number; hasStray: boolean } {
+  ): { retainedBytes: number; hasStray: boolean } {
     const removed = new Set(deletePrefixes.filter(isInodePrefix).map(inodeOfKey));
     let hasStray = deleted
       .values()
       .some(({ key }) => isAttrKey(key) && !removed.has(inodeOfKey(key)) && this.#sql.counters.get(inodeOfKey(key)) !== null);
-    let keptBytes = 0;
+    let retainedBytes = 0;
     for (const ino of new Set(bumps.map((bump) => bump.ino))) {
       const key = inodeKey(ino);
       hasStray ||= !puts.has(byteText(key)) && (deleted.has(byteText(key)) || this.#row(key) === null);
       // The history notes that a new directory had no counters, and keeps that note when the directory is gone.
-      if (this.#history.snapshots.length > 0 && this.#sql.counters.get(ino) === null) keptBytes += KEPT_COUNTERS_MIN_BYTES;
+      if (this.#history.snapshots.length > 0 && this.#sql.counters.get(ino) === null) retainedBytes += RETAINED_COUNTERS_MIN_BYTES;
     }
-    return { keptBytes, hasStray };
+    return { retainedBytes, hasStray };
   }
 }

@@ -2,14 +2,14 @@
 import type { Database } from "bun:sqlite";
 import { CHUNK_ID_BYTES, CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { PartSums, SumsPosition } from "../engine.ts";
-import { hasKeptCounts, keptOf } from "../history/kept-bytes.ts";
+import { hasRetainedCounts, retainedOf } from "../history/retained-bytes.ts";
 import { chargedOf, countedOf } from "../tables/chunk-sizes.ts";
 
 /** Rows in one step: about a millisecond. A part's statements cost as much as PART_ROWS. */
 const STEP_ROWS = 2_048;
 const PART_ROWS = 16;
-const SUMS = ["charged", "counted", "kept"] as const;
-const NO_SUMS: PartSums = { charged: 0, counted: 0, kept: 0, changes: 0 };
+const SUMS = ["charged", "counted", "retained"] as const;
+const NO_SUMS: PartSums = { charged: 0, counted: 0, retained: 0, changes: 0 };
 
 export const FIRST_SUMS: SumsPosition = { table: "chunk_sums", part: 0, after: Uint8Array.of(0), found: null };
 
@@ -21,11 +21,13 @@ export interface WrongSums {
 
 /** A part that has changed between two of its steps is left to the next scrub. @throws SQLite errors */
 export function sumsStep(db: Database, from: SumsPosition): { wrong: WrongSums[]; rows: number; next: SumsPosition | null } {
-  const [keptSum, keptRow] = hasKeptCounts(db) ? ["kept", keptOf("r")] : ["0", "0"];
-  using sums = db.prepare<PartSums, [Uint8Array]>(`SELECT charged, counted, ${keptSum} AS kept, changes FROM chunk_sums WHERE part = ?`);
+  const [retainedSum, retainedRow] = hasRetainedCounts(db) ? ["kept", retainedOf("r")] : ["0", "0"];
+  using sums = db.prepare<PartSums, [Uint8Array]>(
+    `SELECT charged, counted, ${retainedSum} AS retained, changes FROM chunk_sums WHERE part = ?`,
+  );
   using add = db.prepare<{ rows: number; last: Uint8Array } & Omit<PartSums, "changes">, [Uint8Array, Uint8Array, number]>(
     `SELECT count(*) AS rows, max(id) AS last, total(${chargedOf("r")}) AS charged, total(${countedOf("r")}) AS counted,
-      total(${keptRow}) AS kept
+      total(${retainedRow}) AS retained
       FROM (SELECT * FROM chunk_refs WHERE id > ? AND id <= ? ORDER BY id LIMIT ?) AS r`,
   );
   const wrong: WrongSums[] = [];
@@ -51,5 +53,5 @@ export function sumsStep(db: Database, from: SumsPosition): { wrong: WrongSums[]
 export function repairSums(db: Database, { part, stored, found }: WrongSums): void {
   using replace = db.prepare("INSERT OR REPLACE INTO chunk_sums(part, charged, counted, changes) VALUES(?, ?, ?, ?)");
   replace.run(Uint8Array.of(part), found.charged, found.counted, stored.changes + 1);
-  if (found.kept > 0) db.run("UPDATE chunk_sums SET kept = ? WHERE part = ?", [found.kept, Uint8Array.of(part)]);
+  if (found.retained > 0) db.run("UPDATE chunk_sums SET kept = ? WHERE part = ?", [found.retained, Uint8Array.of(part)]);
 }

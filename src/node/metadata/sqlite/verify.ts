@@ -73,8 +73,8 @@ function* verifySums(db: Database): Generator<string> {
   }
 }
 
-function listed({ charged, counted, kept }: PartSums): string {
-  return `${charged}, ${counted} and ${kept}`;
+function listed({ charged, counted, retained }: PartSums): string {
+  return `${charged}, ${counted} and ${retained}`;
 }
 
 /** Checks all records, and compares their chunk references with the counts. */

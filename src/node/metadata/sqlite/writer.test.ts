@@ -276,7 +276,7 @@ async function stream(writer: ShardWriter, meanwhile: () => void = () => {}): Pr
   }
 }
 
-async function expectStreamKept(writer: ShardWriter): Promise<void> {
+async function expectStreamSurvives(writer: ShardWriter): Promise<void> {
   expect(statSync(join(directory, "shard.db-wal")).size).toBeLessThan(100 * MIB);
   await writer.close();
   await reopened(async (copy) => expect(await counted(copy)).toBe(STREAM_DELTAS));
@@ -287,13 +287,13 @@ test("[NODE-5] under continuous writes the WAL stays bounded, and no checkpoint 
   using blocking = spyOn(ShardWal.prototype, "checkpoint");
   await stream(writer);
   expect(blocking).not.toHaveBeenCalled();
-  await expectStreamKept(writer);
+  await expectStreamSurvives(writer);
 });
 
 test("the WAL stays bounded if a transaction begins during every checkpoint, as on a replica", async () => {
   const writer = await openWriter();
   await stream(writer, () => writer.run(() => writer.sql.setMeta.run("test", 1)));
-  await expectStreamKept(writer);
+  await expectStreamSurvives(writer);
 });
 
 test("a shard that is frozen during a checkpoint no longer changes its file", async () => {

@@ -26,9 +26,9 @@ function isErased({ wrapped }: StoredKey): boolean {
  * first mount
  */
 export function changedKey(before: readonly StoredKey[], now: readonly StoredKey[], mayHaveGoneBack: boolean): string | null {
-  const isKept = (key: StoredKey): boolean =>
+  const isUnchanged = (key: StoredKey): boolean =>
     now.some(({ epoch, wrapped }) => epoch === key.epoch && Buffer.compare(wrapped, key.wrapped) === 0);
-  const first = before.findIndex((key) => !isKept(key));
+  const first = before.findIndex((key) => !isUnchanged(key));
   const lost = before[first];
   if (lost === undefined) return null;
   const hasRemains = before.slice(first).some((key) => now.slice(first).some(({ wrapped }) => resembles(wrapped, key.wrapped)));

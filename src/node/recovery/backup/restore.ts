@@ -126,10 +126,10 @@ function readBegun({ restoring }: DataDirectory): { begun: string; begunPart: st
 
 /** Deletes the files of another backup. Those that entitle the directory to its half-filled chunk store stay. */
 function discardBegun({ path, database, restoring, timeline }: DataDirectory): void {
-  const kept = [restoring, timeline, moveDirectory(path), join(path, "lost+found")];
+  const spared = [restoring, timeline, moveDirectory(path), join(path, "lost+found")];
   // Wrapped keys must not outlive a later shred.
   if (existsSync(database)) overwriteFile(database);
-  for (const name of readdirSync(path)) if (!kept.includes(join(path, name))) rmSync(join(path, name), { recursive: true });
+  for (const name of readdirSync(path)) if (!spared.includes(join(path, name))) rmSync(join(path, name), { recursive: true });
 }
 
 /** The directory must be new or empty. After an interrupted restore, returns the backup to resume, unless that was pruned since. */

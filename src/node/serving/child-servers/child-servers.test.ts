@@ -20,8 +20,8 @@ test("[SERVER-4] a default server whose port is taken uses another", async () =>
   node = await TestNode.start({ chunkServers: { ports: [first, first + 1], isRequired: false, start: startHere } });
   const client = await node.client("acme");
   await until(() => node.node.storage.member.nodes.chunkServers.length === 2);
-  const [moved, kept] = (await client.call("chunkServers", {})).response.servers;
-  expect(kept).toEqual({ address: `:${first + 1}`, takesUploads: true });
+  const [moved, unmoved] = (await client.call("chunkServers", {})).response.servers;
+  expect(unmoved).toEqual({ address: `:${first + 1}`, takesUploads: true });
   expect(moved?.address).not.toBe(`:${first}`);
   expect((await node.client("acme", { addrs: [`127.0.0.1${moved?.address}`], role: "chunks" })).connected).toBe(true);
 });

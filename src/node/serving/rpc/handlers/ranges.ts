@@ -85,11 +85,11 @@ function claim(connection: ConnectionState, { kind, files }: RequestOf<"rangeCla
   const claims = files.map(({ ns, ino, ranges }) => {
     const leases = connection.greeted?.access?.mayWrite(ns) === false ? undefined : tenant.find(ns)?.leases;
     if (leases !== undefined) services.sessions.uses(session, ns, true);
-    return { leases, ino, ranges, isKept: !isDoubted || leases?.hasKept(session, ino, ranges) === true };
+    return { leases, ino, ranges, isUnbroken: !isDoubted || leases?.hasUnbroken(session, ino, ranges) === true };
   });
   if (kind === "declare") for (const { leases } of tenant.visitedBy(session)) leases.ranges.releaseAll(session);
-  const lost = claims.flatMap(({ leases, ino, ranges, isKept }, index) =>
-    isKept && leases?.ranges.claim(session, ino, ranges) === true ? [] : [index],
+  const lost = claims.flatMap(({ leases, ino, ranges, isUnbroken }, index) =>
+    isUnbroken && leases?.ranges.claim(session, ino, ranges) === true ? [] : [index],
   );
   if (kind !== "add") session.declaredRanges(lost.length === 0);
   return lost;

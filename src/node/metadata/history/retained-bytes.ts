@@ -20,16 +20,16 @@ export const deadBytesOf = (row: string): string =>
   `iif(typeof(${row}.key) = 'integer', length(${row}.value), max(length(${row}.value), length(${row}.key) + ifnull(length(${row}.chunks), 0)))`;
 
 /** A row's part of the sum in chunk_sums, in SQL. */
-export const keptOf = (row: string): string => `iif(${row}.refs <= ${row}.kept, ${chargedOf(row)}, 0)`;
+export const retainedOf = (row: string): string => `iif(${row}.refs <= ${row}.kept, ${chargedOf(row)}, 0)`;
 
-const addToKept = (list: string, change: number): string => `UPDATE chunk_refs SET kept = max(0, kept + ${change}) WHERE id IN (
+const addToRetained = (list: string, change: number): string => `UPDATE chunk_refs SET kept = max(0, kept + ${change}) WHERE id IN (
   WITH RECURSIVE ends(at) AS (SELECT ${CHUNK_ID_BYTES} UNION ALL SELECT at + ${CHUNK_ID_BYTES} FROM ends WHERE at + ${CHUNK_ID_BYTES} < length(${list}))
   SELECT substr(${list}, at + 1 - ${CHUNK_ID_BYTES}, ${CHUNK_ID_BYTES}) FROM ends)`;
 
 function historyTriggers(event: "INSERT" | "DELETE", row: string, change: number): string {
   const when = `AFTER ${event} ON history WHEN ${row}.rowid > (SELECT uncounted FROM kept_rows)`;
   return `CREATE TRIGGER kept_row_${row} ${when} BEGIN UPDATE kept_rows SET bytes = bytes + ${change} * ${deadBytesOf(row)}; END;
-CREATE TRIGGER kept_chunks_${row} ${when} AND ${row}.chunks IS NOT NULL BEGIN ${addToKept(`${row}.chunks`, change)}; END;`;
+CREATE TRIGGER kept_chunks_${row} ${when} AND ${row}.chunks IS NOT NULL BEGIN ${addToRetained(`${row}.chunks`, change)}; END;`;
 }
 
 /** kept_rows has one row. `uncounted`: the history is counted above this rowid, also where SQLite uses a rowid again. */
@@ -40,47 +40,47 @@ CREATE TABLE kept_rows(bytes INTEGER NOT NULL, uncounted INTEGER NOT NULL);
 INSERT INTO kept_rows SELECT 0, ifnull(max(rowid), 0) FROM history;
 ${historyTriggers("INSERT", "new", 1)}
 ${historyTriggers("DELETE", "old", -1)}
-CREATE TRIGGER kept_changed AFTER UPDATE ON chunk_refs WHEN ${keptOf("new")} != ${keptOf("old")} BEGIN
-  INSERT INTO chunk_sums(part, charged, counted, kept, changes) VALUES(substr(new.id, 1, 1), 0, 0, ${keptOf("new")} - ${keptOf("old")}, 1)
+CREATE TRIGGER kept_changed AFTER UPDATE ON chunk_refs WHEN ${retainedOf("new")} != ${retainedOf("old")} BEGIN
+  INSERT INTO chunk_sums(part, charged, counted, kept, changes) VALUES(substr(new.id, 1, 1), 0, 0, ${retainedOf("new")} - ${retainedOf("old")}, 1)
     ON CONFLICT(part) DO UPDATE SET kept = kept + excluded.kept, changes = changes + 1;
 END;
 `;
 
-export const KEPT_BYTES_QUERY = "SELECT bytes + (SELECT total(kept) FROM chunk_sums) AS bytes FROM kept_rows";
+export const RETAINED_BYTES_QUERY = "SELECT bytes + (SELECT total(kept) FROM chunk_sums) AS bytes FROM kept_rows";
 
-export interface KeptStatements {
-  keptBytes: Statement<{ bytes: number }, []>;
-  isKeptOnly: Statement<{ one: number }, [Uint8Array]>;
+export interface RetainedStatements {
+  retainedBytes: Statement<{ bytes: number }, []>;
+  isRetainedOnly: Statement<{ one: number }, [Uint8Array]>;
   uncounted: Statement<{ uncounted: number }, []>;
   lastUncounted: Statement<{ row: number; chunks: Uint8Array | null; bytes: number }, []>;
   countChunks: Statement<unknown, [Uint8Array]>;
   countRow: Statement<unknown, [number, number]>;
 }
 
-export function hasKeptCounts(db: Database): boolean {
+export function hasRetainedCounts(db: Database): boolean {
   using table = db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'kept_rows'");
   return table.get() !== null;
 }
 
 /** Call it in a transaction, for a shard that has a history and the sizes of chunks. It reads and rewrites no row. */
-export function addKeptCounts(db: Database): void {
+export function addRetainedCounts(db: Database): void {
   db.run(SCHEMA);
 }
 
-export function prepareKeptStatements(db: Database): KeptStatements {
+export function prepareRetainedStatements(db: Database): RetainedStatements {
   return {
-    keptBytes: db.prepare(KEPT_BYTES_QUERY),
-    isKeptOnly: db.prepare("SELECT 1 AS one FROM chunk_refs WHERE id = ? AND refs <= kept"),
+    retainedBytes: db.prepare(RETAINED_BYTES_QUERY),
+    isRetainedOnly: db.prepare("SELECT 1 AS one FROM chunk_refs WHERE id = ? AND refs <= kept"),
     uncounted: db.prepare("SELECT uncounted FROM kept_rows"),
     lastUncounted: db.prepare(`SELECT rowid AS row, chunks, ${deadBytesOf("history")} AS bytes FROM history
       WHERE rowid <= (SELECT uncounted FROM kept_rows) ORDER BY rowid DESC LIMIT 1`),
-    countChunks: db.prepare(addToKept("?1", 1)),
+    countChunks: db.prepare(addToRetained("?1", 1)),
     countRow: db.prepare("UPDATE kept_rows SET bytes = bytes + ?, uncounted = ?"),
   };
 }
 
 /** Counts some of the rows that an earlier release has added. Returns whether there may be more. @throws SQLite's errors */
-export function countSlice(sql: KeptStatements): boolean {
+export function countSlice(sql: RetainedStatements): boolean {
   for (let items = 0; items < SLICE_ITEMS; ) {
     const next = sql.lastUncounted.get();
     if (next === null) {

@@ -13,7 +13,7 @@ import { SqliteShard } from "../sqlite/shard.ts";
 import { makeDelta } from "../testing/deltas.ts";
 import { commandRequest } from "./commands.ts";
 
-const ROOT = mkdtempSync(join(tmpdir(), "kiseki-kept-"));
+const ROOT = mkdtempSync(join(tmpdir(), "kiseki-retained-"));
 afterAll(() => rmSync(ROOT, { recursive: true }));
 
 const SESSION = new Uint8Array(16).fill(1);
@@ -71,7 +71,7 @@ class Fixture {
 
   async liveBytes(): Promise<number> {
     while (this.shard.isBusy) await new Promise((resolve) => setImmediate(resolve));
-    return this.shard.usage().bytes + this.shard.chunkSums().chargedBytes - this.shard.keptBytes();
+    return this.shard.usage().bytes + this.shard.chunkSums().chargedBytes - this.shard.retainedBytes();
   }
 
   problems(): Promise<string[]> {
@@ -112,7 +112,7 @@ test("[VOLUME-8] snapshots add no live bytes, through random changes, crashes an
   }
   expect(await it.liveBytes()).toBe(await plain.liveBytes());
   while ((await it.shard.snapshots()).length > 0) await it.deleteSnapshot(0);
-  expect([await it.liveBytes(), it.shard.keptBytes(), await it.problems()]).toEqual([await plain.liveBytes(), 0, []]);
+  expect([await it.liveBytes(), it.shard.retainedBytes(), await it.problems()]).toEqual([await plain.liveBytes(), 0, []]);
   await Promise.all([it.shard.close(), plain.shard.close()]);
 });
 
@@ -128,14 +128,14 @@ test("a chunk that returns from a snapshot is charged as live data, and the scru
   });
   expect(charges).toEqual([0, CHUNK_BYTES]);
 
-  const keptBytes = it.shard.keptBytes();
+  const retainedBytes = it.shard.retainedBytes();
   await it.changeFile("UPDATE chunk_sums SET kept = kept + 1 WHERE kept > 0");
   expect(await it.problems()).toHaveLength(1);
   logViolationsTo(() => undefined);
   let at: ScrubPosition | null = null;
   do at = (await it.shard.scrub(at)).next;
   while (at !== null);
-  expect([it.shard.keptBytes(), await it.problems()]).toEqual([keptBytes, []]);
+  expect([it.shard.retainedBytes(), await it.problems()]).toEqual([retainedBytes, []]);
   logViolationsTo(() => undefined);
   await it.shard.close();
 });

@@ -8,7 +8,7 @@ import type { EngineShard, MetadataEngine, RetiredShard } from "#node/metadata/e
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
-import { formatKept, Key, parseKept } from "../layout/key-layout.ts";
+import { formatRetired, Key, parseRetired } from "../layout/key-layout.ts";
 import type { Ownership } from "../membership/ownership.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
@@ -16,7 +16,7 @@ import type { TenantLog } from "../replication/tenant-log.ts";
 /** The prefix before the name in a RetiredShard's id. No namespace's name begins with a dot. */
 const ID_PREFIX = ".kept-";
 
-export interface KeepingParts {
+export interface RetiringParts {
   readonly etcd: EtcdClient;
   readonly prefix: string;
   readonly logs: ShardLogs;
@@ -29,14 +29,14 @@ function retiredShard(namespace: string, untilSec: number): RetiredShard {
 }
 
 /** One tenant's view of the node's engine, for one term of ownership. */
-export class KeepingEngine implements MetadataEngine {
+export class RetiringEngine implements MetadataEngine {
   readonly #engine: MetadataEngine;
-  readonly #parts: KeepingParts;
-  /** The kept namespaces, by id. */
-  readonly #kept = new Map<string, RetiredShard>();
+  readonly #parts: RetiringParts;
+  /** The retired namespaces, by id. */
+  readonly #retired = new Map<string, RetiredShard>();
   #log: TenantLog | null = null;
 
-  constructor(engine: MetadataEngine, parts: KeepingParts) {
+  constructor(engine: MetadataEngine, parts: RetiringParts) {
     this.#engine = engine;
     this.#parts = parts;
   }
@@ -45,13 +45,13 @@ export class KeepingEngine implements MetadataEngine {
   async load(tenant: string): Promise<void> {
     const { etcd, prefix, logs, ownership } = this.#parts;
     this.#log = ownership.logOf(tenant);
-    const start = prefix + Key.kept.below(tenant);
+    const start = prefix + Key.retired.below(tenant);
     const texts = new Map(
       (await etcd.list(start)).values.map(({ key, value }) => [key.slice(start.length), Buffer.from(value).toString()]),
     );
     for (const namespace of logs.namespaces(tenant)) {
-      const untilSec = parseKept(texts.get(namespace) ?? null, logs.log(tenant, namespace).mark.toHex());
-      if (untilSec !== null) this.#kept.set(ID_PREFIX + namespace, retiredShard(namespace, untilSec));
+      const untilSec = parseRetired(texts.get(namespace) ?? null, logs.log(tenant, namespace).mark.toHex());
+      if (untilSec !== null) this.#retired.set(ID_PREFIX + namespace, retiredShard(namespace, untilSec));
     }
   }
 
@@ -61,37 +61,37 @@ export class KeepingEngine implements MetadataEngine {
   }
 
   list(tenant: string): string[] {
-    return this.#engine.list(tenant).filter((namespace) => !this.#kept.has(ID_PREFIX + namespace));
+    return this.#engine.list(tenant).filter((namespace) => !this.#retired.has(ID_PREFIX + namespace));
   }
 
   /** @throws NodeError "exists" for a retained name. `kiseki namespace create` gives the new namespace another original name. */
   async open(tenant: string, name: string): Promise<EngineShard> {
-    if (this.#kept.has(ID_PREFIX + name)) throw new NodeError("exists", `a deleted namespace ${name} is still kept`);
-    return await this.#engine.open(tenant, this.#kept.get(name)?.namespace ?? name);
+    if (this.#retired.has(ID_PREFIX + name)) throw new NodeError("exists", `a deleted namespace ${name} is still kept`);
+    return await this.#engine.open(tenant, this.#retired.get(name)?.namespace ?? name);
   }
 
   async retire(tenant: string, namespace: string, untilSec: number): Promise<RetiredShard> {
     const { mark } = this.#parts.logs.log(tenant, namespace);
-    await this.#write(tenant, { put: Key.kept(tenant, namespace), value: formatKept(untilSec, mark.toHex()) });
+    await this.#write(tenant, { put: Key.retired(tenant, namespace), value: formatRetired(untilSec, mark.toHex()) });
     const retired = retiredShard(namespace, untilSec);
-    this.#kept.set(retired.id, retired);
+    this.#retired.set(retired.id, retired);
     return retired;
   }
 
   retired(): RetiredShard[] {
-    return [...this.#kept.values()].sort((a, b) => a.untilSec - b.untilSec);
+    return [...this.#retired.values()].sort((a, b) => a.untilSec - b.untilSec);
   }
 
   async revive(tenant: string, { id, namespace }: RetiredShard): Promise<void> {
-    await this.#write(tenant, { remove: Key.kept(tenant, namespace) });
-    this.#kept.delete(id);
+    await this.#write(tenant, { remove: Key.retired(tenant, namespace) });
+    this.#retired.delete(id);
   }
 
   async delete(tenant: string, name: string): Promise<void> {
     // A later owner, even this node, may have revived it.
     this.#requireOwner();
-    await this.#engine.delete(tenant, this.#kept.get(name)?.namespace ?? name);
-    this.#kept.delete(name);
+    await this.#engine.delete(tenant, this.#retired.get(name)?.namespace ?? name);
+    this.#retired.delete(name);
   }
 
   renamed(tenant: string): RenamedNamespaces | null {
