@@ -56,7 +56,12 @@ test("[CACHE-2] a frequently read file survives a scan of three times the pool's
 
 test("[CACHE-3] a file larger than the pool is partly served from it on every read", async () => {
   await using mount = await TestMount.mount(node, { args: ["-o", `cache_l1_max=16M,cache_l2_max=${POOL_MIB}M`] });
-  for (let pass = 0; pass < 2; pass++) await read(mount, "scan", SCAN_MIB);
+  // L2 skips blocks that arrive faster than it can write them, so the disk's speed decides how many passes fill the pool.
+  await until(async () => {
+    await read(mount, "scan", SCAN_MIB);
+    return (await statsOf(mount)).l2.refused > 0;
+  }, "a full pool");
+  await read(mount, "scan", SCAN_MIB);
   // Of 320 MiB, 96 fit.
   expect(await read(mount, "scan", SCAN_MIB)).toBeGreaterThan(0.15);
 });
