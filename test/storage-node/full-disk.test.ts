@@ -1,6 +1,6 @@
 /** The storage node's disk is full: the writer gets an error, other clients keep working, and deleting frees space. */
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
-import { readdirSync } from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -99,17 +99,24 @@ test("[SPACE-9] on a disk that something else has filled to the last block, ever
   await runOk(KISEKI, ["namespace", "create", "other", ...own]);
   await using all = await TestMount.mount(full, { namespace: "default,other" });
   const sh = (script: string) => runOk("sh", ["-ec", script], { cwd: all.path });
-  const write = (names: string) => sh(`for name in ${names}; do head -c 8M /dev/urandom > $name; sync $name; done`);
-  const chunks = (): number =>
-    readdirSync(join(full.dataDir, "tenants/t/chunks"), { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile()).length;
+  // The filler also takes the blocks that ext4 leaves to root. A file must free more than those, or the node cannot refill its reserve.
+  const FILE_BYTES = 16 * 2 ** 20;
+  const write = (names: string) => sh(`for name in ${names}; do head -c ${FILE_BYTES} /dev/urandom > $name; sync $name; done`);
+  const chunkBytes = (): number =>
+    readdirSync(join(full.dataDir, "tenants/t/chunks"), { recursive: true, withFileTypes: true })
+      .filter((entry) => entry.isFile())
+      .reduce((sum, { parentPath, name }) => sum + (statSync(join(parentPath, name), { throwIfNoEntry: false })?.size ?? 0), 0);
   const fillDisk = () => run("sh", ["-c", `cat /dev/zero >> ${join(disk, "filler")}; sync ${join(disk, "filler")}`]);
-  /** Each file has two chunks. The last commit makes the node refill its reserve. */
+  const reserveFiles = (): number => readdirSync(full.dataDir).filter((name) => name.startsWith("reserve-")).length;
+  const wholeReserve = reserveFiles();
+  /** Each step frees one file. The last commit makes the node refill its reserve. */
   const frees = async (work: () => Promise<unknown>): Promise<void> => {
-    const before = chunks();
+    const before = chunkBytes();
     await fillDisk();
     await work();
-    await until(() => chunks() === before - 2, "the chunks to be collected");
+    await until(() => chunkBytes() <= before - FILE_BYTES, "the chunks to be collected");
     await sh("chmod 755 default; sync default");
+    await until(() => reserveFiles() === wholeReserve, "the node to refill its reserve");
   };
   await write("default/kept");
   await runOk(KISEKI, ["snapshot", "create", join(all.path, "default"), "v1"]);
@@ -121,7 +128,7 @@ test("[SPACE-9] on a disk that something else has filled to the last block, ever
   await frees(() => sh("truncate -s 0 default/truncated"));
   await frees(async () => {
     await runOk(KISEKI, ["namespace", "delete", "other", "--force", "--keep", "0", ...own]);
-    await until(async () => (await run(KISEKI, ["gc", ...own])).status === 0 && chunks() === 0, "gc to sweep the namespace's chunks");
+    await until(async () => (await run(KISEKI, ["gc", ...own])).status === 0 && chunkBytes() === 0, "gc to sweep the namespace's chunks");
   });
   await fillDisk();
   await runOk(KISEKI, ["tenant", "shred", "t", "--yes", ...own]);
