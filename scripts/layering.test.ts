@@ -13,7 +13,7 @@ afterAll(() => rmSync(directory, { recursive: true, force: true }));
 function lint(files: Readonly<Record<string, string>>): { passes: boolean; output: string } {
   // As in /usr/src/kiseki.
   const tree = join(mkdtempSync(join(directory, "tree-")), "src/kiseki");
-  for (const path of ["biome.jsonc", "package.json", "layers.grit", "test/runner/waiting.grit", "test/runner/no-unbounded-spread.grit"])
+  for (const path of ["biome.jsonc", "package.json", "layers.grit", ...new Bun.Glob("test/runner/*.grit").scanSync(REPO)])
     cpSync(join(REPO, path), join(tree, path));
   mkdirSync(join(tree, "node_modules"));
   Bun.spawnSync(["git", "init", "-q"], { cwd: tree });
@@ -111,6 +111,17 @@ test("every part and group has exactly one place in an order", () => {
 
 test("no file lies deeper than layers.grit looks", () => {
   expect([...new Bun.Glob("src/*/*/*/*/*/*/**/*.ts").scanSync(REPO)]).toEqual([]);
+});
+
+test("a handler of the node that does not look at its error is refused", () => {
+  const { output } = lint({
+    "src/node/tenant/handlers.ts": `export async function ignore(work: Promise<void>, discard: (error: unknown) => void): Promise<void> {
+      await work.catch(discard);
+      await work.catch(() => undefined);
+      try { await work; } catch { return; }
+    }`,
+  });
+  expect([...output.matchAll(/handlers\.ts:(\d+):\d+ plugin/g)].map(([, line]) => Number(line))).toEqual([3, 4]);
 });
 
 test("waiting by hand is refused where a helper exists", () => {

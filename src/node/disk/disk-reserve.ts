@@ -8,6 +8,7 @@
  */
 import { closeSync, openSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -111,8 +112,9 @@ export class DiskReserve {
       if (name === undefined) return false;
       rmSync(join(this.#directory, name));
       this.#isReleased = true;
-    } catch {
+    } catch (error) {
       // The disk is failing, which the request itself reports.
+      discard(error);
     }
     return true;
   }
@@ -162,8 +164,9 @@ export class DiskReserve {
       if (bytes === 0) return;
       using opened = new DisposableStack();
       allocateAhead(opened.adopt(openSync(join(this.#directory, name), "w", 0o600), closeSync), 0, bytes);
-    } catch {
+    } catch (error) {
       // The disk is full again, or cannot allocate ahead. The node works without a reserve.
+      discard(error);
     }
   }
 
