@@ -271,7 +271,8 @@ test(
     const owner = await cluster.owner("u");
     const away = [...cluster.nodes.keys()].find((name) => name !== owner) ?? "";
     await cluster.node(away).kill();
-    await runOk(KISEKI, ["tenant", "shred", "u", "--yes", "--data-addr", cluster.addr, "--credentials", credentials]);
+    const shred = ["tenant", "shred", "u", "--yes", "--data-addr", cluster.addr, "--credentials", credentials];
+    expect(await runOk(KISEKI, shred)).toContain("is shredded: its key is destroyed");
     for (const [name, node] of cluster.nodes) if (name !== away) await node.kill();
     await cluster.node(away).restart();
     await until(async () => (await list(cluster.node(away).addr)).status === 4, "the replica that was away to refuse");

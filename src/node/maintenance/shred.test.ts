@@ -1,7 +1,7 @@
 /** Crypto-shred on the node: no key is recoverable, whenever the process crashes or the disk fails. */
 import { Database } from "bun:sqlite";
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
+import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ROOT_INO } from "#common/protocol/limits.ts";
@@ -51,6 +51,19 @@ test("after a shred the tenant's key bytes are in no file, and other tenants' ke
   expect([...again.shreddedTenants]).toEqual(["t"]);
   expect(again.keys("other-3")).toEqual(others);
   again.close();
+});
+
+test("a shred that cannot overwrite the remains says so, and a repeated one overwrites them", () => {
+  const path = join(directory, "node.db");
+  const { keys, database } = fill(path);
+  renameSync(`${path}-wal`, `${path}-away`);
+  expect(() => database.shred("t")).toThrow(/the keys are deleted, but their remains are not overwritten: .*ENOENT.*restart the node/);
+  expect([database.isShredded("t"), database.isErased("t")]).toEqual([true, false]);
+  renameSync(`${path}-away`, `${path}-wal`);
+  database.shred("t");
+  expect(database.isErased("t")).toBeTrue();
+  expect(keys.filter((key) => isInFiles(directory, key))).toEqual([]);
+  database.close();
 });
 
 test("after a crash during a shred, the next start overwrites the remains of the keys", () => {

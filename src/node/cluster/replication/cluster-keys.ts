@@ -12,7 +12,6 @@ import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { StoredKey } from "#common/protocol/messages/keys.ts";
-import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
 import { KeyChanges, type KeyChangesOptions, SPREAD_POLL_MS, SPREAD_TIMEOUT_MS, storeOffer } from "./key-changes.ts";
 import { KeyRecord, markOf } from "./key-record.ts";
@@ -80,9 +79,9 @@ export class ClusterKeys {
     storeOffer(this.#options, this.#recordOf(tenant), keys);
   }
 
-  async #publish(tenant: string, has: string, ...more: Change[]): Promise<void> {
+  async #publish(tenant: string, has: string): Promise<void> {
     const { writer, node } = this.#options;
-    await writer.write([{ put: Key.hasKeys(node, tenant), value: has }, ...more]).catch(unreached);
+    await writer.write([{ put: Key.hasKeys(node, tenant), value: has }]).catch(unreached);
   }
 
   async #wait(isDone: () => boolean): Promise<boolean> {
@@ -95,9 +94,9 @@ export class ClusterKeys {
     if (this.#stopped) return;
     const { state, database, shredHere, node, logger } = this.#options;
     const has = state.text(Key.hasKeys(node, tenant));
-    if (state.text(`${SHREDDED}/${tenant}`) !== null) {
+    if (state.text(Key.shredded(tenant)) !== null) {
       try {
-        if (!database.isShredded(tenant)) shredHere(tenant);
+        if (!database.isErased(tenant)) shredHere(tenant);
       } catch (error) {
         logger.warn({ tenant, err: error }, "cannot destroy the shredded tenant's keys on this node; retrying");
         return;
@@ -181,10 +180,14 @@ export class ClusterKeys {
     return replicas.length - witnesses.length < record.quorum;
   }
 
-  /** Call after the local keys are destroyed. Resolves when all live replicas have destroyed theirs. @throws NodeError "io" */
-  async shredEverywhere(tenant: string): Promise<void> {
+  /** Makes every node destroy the tenant's keys, whatever becomes of this one. @throws NodeError "io" */
+  async announceShred(tenant: string): Promise<void> {
+    await this.#options.writer.write([{ put: Key.shredded(tenant), value: "" }]).catch(unreached);
+  }
+
+  /** Resolves when all live replicas have destroyed the keys. @throws NodeError "io" */
+  async untilShredded(tenant: string): Promise<void> {
     const { state, replicasOf } = this.#options;
-    await this.#publish(tenant, SHREDDED, { put: `${SHREDDED}/${tenant}`, value: "" });
     const left = (): string[] =>
       replicasOf(tenant).filter((node) => state.text(Key.node(node)) !== null && state.text(Key.hasKeys(node, tenant)) !== SHREDDED);
     if (await this.#wait(() => left().length === 0)) return;
