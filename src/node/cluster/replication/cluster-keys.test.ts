@@ -3,7 +3,7 @@ import { afterAll, afterEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { UnsupportedError } from "#common/protocol/errors.ts";
+import { TransportError, UnsupportedError } from "#common/protocol/errors.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { until } from "#test/support/deadline.ts";
 import { longTest } from "#test/support/long.ts";
@@ -40,6 +40,10 @@ async function start(disks: Record<string, ReturnType<typeof key>[]>, facts: Rec
   await writer.write(Object.entries(all).map(([put, value]) => ({ put, value: String(value) })));
   await writer.write(NODES.map((node) => ({ put: `node/${node}`, value: node })));
   const nodes: Record<string, { keys: ClusterKeys; database: NodeDatabase }> = {};
+  const keysAt = (address: string): ClusterKeys => {
+    if (!(address in nodes)) throw new TransportError("unreachable", `node ${address} is down`);
+    return nodes[address].keys;
+  };
   const reconcile = () => {
     for (const { keys } of Object.values(nodes)) keys.changed("t");
   };
@@ -54,9 +58,9 @@ async function start(disks: Record<string, ReturnType<typeof key>[]>, facts: Rec
       serves: () => true,
       offer: async (address, tenant, offered) => {
         if (!takesOffers) throw new UnsupportedError(address, { description: "offers", since: "0.8.0" });
-        nodes[address].keys.acceptOffer(tenant, offered);
+        keysAt(address).acceptOffer(tenant, offered);
       },
-      fetch: async (address) => nodes[address].keys.keysHere("t"),
+      fetch: async (address) => keysAt(address).keysHere("t"),
       shredHere: () => undefined,
     });
     nodes[node] = { keys, database };
