@@ -181,8 +181,7 @@ export class BlockFetcher {
     const fetches = runs.map(async (run) => {
       const done = this.#fetch(run, mode, true);
       for (const cell of run.cells) this.#isPrefetched[cell] = 1;
-      // A response that is longer than its request fails with a RangeError.
-      await done.catch((error) => discard(error, RangeError));
+      await done.catch(discard);
       this.arena.unpinAll(run.cells);
       if (isDirect || !this.caches) this.#expireLater();
     });
