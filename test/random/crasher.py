@@ -1,4 +1,5 @@
 """Works on a mount until it fails, and keeps a journal, on a local disk, of what the mount acknowledged; and checks a mount against it."""
+import contextlib
 import errno
 import json
 import os
@@ -156,6 +157,7 @@ def do_append_log(path, who, seconds):
     def failed(error):
         failures.add(f"{step} {errno.errorcode.get(error.errno, error.errno)}")
 
+    fd = None
     try:
         fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
         # What a crash left half written goes.
@@ -163,6 +165,10 @@ def do_append_log(path, who, seconds):
         os.ftruncate(fd, number * RECORD_BYTES)
     except OSError as error:
         failed(error)
+        # An open descriptor would keep the mount busy.
+        if fd is not None:
+            with contextlib.suppress(OSError):
+                os.close(fd)
         return {"synced": 0, "syncs": 0, "failures": sorted(failures)}
     while step == "open" or time.monotonic() < end:
         try:

@@ -101,6 +101,24 @@ test("[WRITE-5] a disk that fails every write: writers fail, umount works, the n
   await expectAllSynced();
 });
 
+test("[TRUST-5] a mount whose last flush waits for a node that has lost changes stores no zeros", async () => {
+  const mount = await TestMount.mount(node);
+  await appendFirst(mount);
+  disk.fail("writes");
+  // The node applies these records, but they never become durable.
+  await append(mount, BEFORE_S);
+  // A failed commit of its journal makes ext4 read-only, so the next appends stay in the mount.
+  await run("sync", ["-f", disk.path]);
+  await run("bash", ["-c", 'for log in "$0"/log-*; do printf %1000s >> "$log"; done', mount.path]);
+  await node.stop();
+  await runOk("umount", [mount.path]);
+  await disk.repair();
+  await node.restart();
+  await until(() => !mount.isRunning, "the mount to end its last flush");
+  expect(mount.log()).toContain("has lost changes of this file");
+  await expectAllSynced();
+});
+
 test("[WRITE-4] a disk that fails writes to the journal and the database: fsync fails, and acknowledged data survives", async () => {
   const mount = await TestMount.mount(node);
   await appendFirst(mount);

@@ -4,6 +4,7 @@ import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { WriteSpace } from "../space/write-space.ts";
+import { WritesDiscardedError } from "./flush.ts";
 import { FlushQueue } from "./flush-queue.ts";
 
 /** Dirty data is flushed at this age, which bounds the loss in a client crash. */
@@ -44,6 +45,7 @@ export class AgedFlushes {
   async #flushIfDue(namespace: NamespaceCache, inode: Inode): Promise<void> {
     if (!isDue(inode)) return;
     await this.#writer.flush(namespace, inode, false).catch((error) => {
+      if (error instanceof WritesDiscardedError) return;
       // Another mount has deleted the file, so the data is unreachable.
       if (isStale(error)) this.#writer.discard(inode);
       const code = error instanceof FsError ? error.code : "";

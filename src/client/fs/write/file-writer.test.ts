@@ -1,8 +1,10 @@
 import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
+import { join } from "node:path";
 import { caller, ROOT, TestFilesystem } from "#client/assembly/testing/filesystem.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { LocalMount } from "#test/support/mount/local-mount.ts";
 import { OpenFlag } from "../posix/vfs.ts";
 
 test("a flush of the whole mount succeeds although a deleted file is closed during its upload", async () => {
@@ -16,4 +18,27 @@ test("a flush of the whole mount succeeds although a deleted file is closed duri
   await new Promise(setImmediate);
   fs.release(attr.ino, opened.handle);
   await expect(syncing).resolves.toBeUndefined();
+});
+
+test.each([
+  ["inline", 100],
+  ["in a chunk", MIB],
+])("[TRUST-5] a running flush of a closed file stores no zeros for discarded appends that belong %s", async (_where, bytes) => {
+  await using ends = new AsyncDisposableStack();
+  const node = ends.adopt(await TestNode.start(), (started) => started.stop());
+  const tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
+  const mount = ends.adopt(await LocalMount.start(tenant), ({ opened }) => opened.close());
+  await mount.put("log", "synced");
+  expect(await mount.fsync("log")).toBe("ok");
+  const file = await mount.open("log");
+  await mount.write(file, "x".repeat(bytes), "end");
+  // The release begins a flush.
+  mount.fs.release(file.ino, file.handle);
+  mount.volume.tailLost(mount.volume.namespace.shard.durableSeq);
+  expect(await mount.fsync("log")).toBe("ok");
+  expect((await mount.stat("log")).size).toBe("synced".length);
+  await mount.put("log", ", again", "end");
+  expect(await mount.read("log")).toBe("synced, again");
+  expect(await mount.fsync("log")).toBe("ok");
+  expect(mount.opened.writer.buffer.dirtyCells).toBe(0);
 });

@@ -40,7 +40,8 @@ test("joining segments between interleaved writes, overwrites and failed flushes
     content.visit(0, 0, found.length, (from, to, extent) =>
       extent?.source.copyTo(found, from, extent.offset + from - extent.start, to - from),
     );
-    for (const segment of content.discardDirty()) buffer.release(segment);
+    for (const segment of [...content.active.segments, ...(content.frozen?.segments ?? [])]) buffer.release(segment);
+    content.discardDirty();
     expect([found.equals(expected), buffer.dirtyCells, arena.pinnedCount]).toEqual([true, 0, 0]);
   };
   fc.assert(fc.property(fc.array(step, { minLength: 80, maxLength: 120 }), check), { numRuns: 20 });
