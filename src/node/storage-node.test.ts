@@ -10,7 +10,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { DORMANT_AFTER_MS } from "#node/coherence/sessions/sessions.ts";
 import { GarbageCollector } from "#node/maintenance/gc.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
-import { randomSessionId, TestNode } from "#node/testing/node.ts";
+import { randomSessionId, silentLogger, TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { SqliteEngine } from "./metadata/sqlite/engine.ts";
 
@@ -439,7 +439,8 @@ describe("sessions", () => {
 
 test("[CRED-5] a running node renews its certificate on the same port, and connections stay open", async () => {
   await node.stop();
-  node = await TestNode.start({ renewalCheckMs: 50 });
+  const logged = [];
+  node = await TestNode.start({ renewalCheckMs: 50, logger: { ...silentLogger, info: (_fields, text) => logged.push(text) } });
   const client = await node.client("acme");
   const pki = join(node.dataDir, "pki");
   const ca = { cert: readFileSync(join(pki, "ca.crt"), "utf8"), key: readFileSync(join(pki, "ca.key"), "utf8") };
@@ -448,7 +449,8 @@ test("[CRED-5] a running node renews its certificate on the same port, and conne
   const { cert, key } = await issueNode(ca, cluster, "n", ["127.0.0.1"], 10);
   writeFileSync(join(pki, "node.key"), key);
   writeFileSync(join(pki, "node.crt"), cert);
-  await until(() => readFileSync(join(pki, "node.crt"), "utf8") !== cert, "a new certificate");
+  // The node writes the file first, and then replaces its listener, which resets a connection that it has not yet accepted.
+  await until(() => logged.includes("the node's certificate was renewed"), "a new certificate");
   expect(readFileSync(join(pki, "node.crt"), "utf8")).not.toBe(cert);
   expect(node.address).toBe(address);
   expect((await client.call("namespaceList", {})).response.names).toEqual(["default"]);

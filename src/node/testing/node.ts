@@ -11,7 +11,7 @@ import type { StorageNodeOptions } from "#node/node-storage.ts";
 import { StorageNode } from "#node/storage-node.ts";
 
 const silent = () => {};
-const silentLogger = { debug: silent, info: silent, warn: silent, error: silent };
+export const silentLogger = { debug: silent, info: silent, warn: silent, error: silent };
 
 export class TestNode {
   readonly dataDir: string;
