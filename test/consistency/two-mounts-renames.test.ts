@@ -44,9 +44,14 @@ describe.each([
             if ${hasTargets}: [entry.stat() for entry in os.scandir(f"{top}/in")]
             for i in range(${JOBS}):
                 start.wait()
-                try: os.rename(f"{top}/in/{i}", f"{top}/${target}"); won.append(i)
-                except FileNotFoundError: pass
-                os.close(os.open(f"{top}/${target}", os.O_RDONLY)); os.stat(f"{top}/${target}")
+                # An exception would leave the other worker at the barrier.
+                try:
+                    step = "rename"
+                    try: os.rename(f"{top}/in/{i}", f"{top}/${target}"); won.append(i)
+                    except FileNotFoundError: pass
+                    step = "open"; os.close(os.open(f"{top}/${target}", os.O_RDONLY))
+                    step = "stat"; os.stat(f"{top}/${target}")
+                except OSError as error: print(f"{step} of job {i}: {name_of(error)}, claimed here: {i in won}", flush=True)
             return won
         with multiprocessing.get_context("fork").Pool(len(TOPS)) as pool: claims = sum(pool.map(work, TOPS, 1), [])
         show("claims", sorted(claims) == list(range(${JOBS})))

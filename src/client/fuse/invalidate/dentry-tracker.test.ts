@@ -53,6 +53,21 @@ test("a rename out of a barred directory bars the new one", async () => {
   await names.expiries.allOver();
 });
 
+test("a failing rename bars its target's directory, but only if it blocks the expiry of that name", async () => {
+  const { names, ended } = recording();
+  names.given(2, "target", null);
+  const call = names.enter(2, true, 9);
+  await names.endAbsence(2, "target");
+  void names.end(2);
+  await names.endAbsence(2, "other");
+  expect(ended).toEqual([]);
+  await names.endAbsence(2, "target");
+  expect([ended, names.expiries.of(2).bar]).toEqual([["attributes of 2"], "raised"]);
+  names.leave(call);
+  await names.expiries.allOver();
+  expect(ended).toEqual(["attributes of 2", "2/target"]);
+});
+
 test("a call that holds the directory yields to the expiry once, and its other directory's names expire too", async () => {
   const { names, ended } = recording();
   names.given(1, "a", 7);

@@ -6,6 +6,7 @@
 import { LINEAGE_XATTR } from "#client/control/lineage.ts";
 import { REPORT_XATTR } from "#client/control/mount-report.ts";
 import { ACCESS_ACL } from "#client/fs/posix/acl.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   after,
@@ -154,6 +155,8 @@ function rename(context: OperationContext): MaybePromise<void> {
       await vfs.rename(caller(), parent, name, newParent, newName, flags, victim);
     } catch (error) {
       leave(source, target);
+      // The caller may now look for the file where the winner has put it.
+      if (target === null && error instanceof FsError && error.code === "ENOENT") await names.endAbsence(newParent, newName);
       throw error;
     }
     leave(isExchange ? target : null, source);
