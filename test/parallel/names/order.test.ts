@@ -139,6 +139,16 @@ test("[TRASH-10] the checker accepts a link in the trash only after a link that 
 });
 
 test.each([
+  { hasTrash: true, mounts: 2, unlinkMs: "3-4", is: "ordered" },
+  { hasTrash: false, mounts: 2, unlinkMs: "3-4", is: "violation" },
+  { hasTrash: true, mounts: 1, unlinkMs: "3-4", is: "violation" },
+  { hasTrash: true, mounts: 2, unlinkMs: "0-1", is: "violation" },
+])("[TRASH-10] only another mount's concurrent deletion into the trash leaves a file to link: %j", ({ hasTrash, mounts, unlinkMs, is }) => {
+  const history = historyOf(["2-5 link p/x p/x -> ok", `${unlinkMs} unlink p/x -> ok`], hasTrash);
+  expect(checkOrder({ ...history, calls: history.calls.map((call, index) => ({ ...call, mount: index % mounts })) }).is).toBe(is);
+});
+
+test.each([
   [
     "a stat that misses a change of a directory that is being removed",
     ["1-9 rmdir q -> ok", "2-3 chmod <q> 9 -> ok", "4-5 stat <q> -> directory mode=2 links=2"],

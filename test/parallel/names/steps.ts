@@ -66,7 +66,7 @@ export class Steps {
     this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
     this.#beside = calls.filter((other) => other !== call && overlap(other, call));
     const earlier = calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined);
-    const removals = earlier.filter(({ kind }) => kind === "unlink" || kind === "rename");
+    const removals = earlier.filter(isRemoval);
     const links = earlier.filter(({ kind }) => kind === "link");
     this.#followsOwnRemoval = removals.some(({ mount, endMs }) => mount === call.mount && links.some(({ beginMs }) => beginMs <= endMs));
     this.#followsLinkRace = links.some((link) => removals.some((other) => other.mount !== link.mount && overlap(other, link)));
@@ -219,7 +219,9 @@ export class Steps {
   #link(inode: Inode, target: Entry): Step[] {
     const { directory, name } = target;
     const key = `${inode} ${directory}`;
-    const canLink = (tree: Tree) => !isDirectory(inode) && !tree.isRemoved(inode) && isFree(tree, target);
+    // TRASH-10: a file that another mount deletes after this call has looked it up still has its link in the trash.
+    const mayBeInTrash = this.#hasTrash && this.#beside.some((other) => isRemoval(other) && other.mount !== this.#call.mount);
+    const canLink = (tree: Tree) => !isDirectory(inode) && (mayBeInTrash || !tree.isRemoved(inode)) && isFree(tree, target);
     return [
       ...this.#failsWith("EPERM", isDirectory(inode)),
       ...this.#failsWith("ENOENT", this.#followsOwnRemoval && this.#allowsOldPlaces && !isDirectory(inode)),
@@ -287,6 +289,10 @@ export class Steps {
 
 function overlap(one: Call, other: Call): boolean {
   return one.beginMs <= other.endMs && one.endMs >= other.beginMs;
+}
+
+function isRemoval({ kind, error }: Call): boolean {
+  return (kind === "unlink" || kind === "rename") && error === undefined;
 }
 
 function isFree(tree: Tree, { directory, name }: Entry): boolean {
