@@ -1,11 +1,14 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { caller, ROOT, TestFilesystem } from "#client/assembly/testing/filesystem.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
-import { LocalMount } from "#test/support/mount/local-mount.ts";
+import { LocalMount, outcomeOf } from "#test/support/mount/local-mount.ts";
+import { FsError } from "../posix/errno.ts";
 import { OpenFlag } from "../posix/vfs.ts";
+
+const SLOW_BATCH_MS = 1_000;
 
 test("a flush of the whole mount succeeds although a deleted file is closed during its upload", async () => {
   await using ends = new AsyncDisposableStack();
@@ -41,4 +44,26 @@ test.each([
   expect(await mount.read("log")).toBe("synced, again");
   expect(await mount.fsync("log")).toBe("ok");
   expect(mount.opened.writer.buffer.dirtyCells).toBe(0);
+});
+
+test("[TRUST-5] an unmount sends the batches although a file's writes are discarded during its last flush", async () => {
+  await using ends = new AsyncDisposableStack();
+  const node = ends.adopt(await TestNode.start(), (started) => started.stop());
+  const tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
+  const mount = await LocalMount.start(tenant);
+  await mount.put("log", "synced");
+  expect(await mount.fsync("log")).toBe("ok");
+  const file = await mount.open("log");
+  await mount.write(file, "lost", "end");
+  // The release's flush fails, so the writes stay for the unmount.
+  spyOn(mount.opened.writer, "flush").mockRejectedValueOnce(new FsError("EIO"));
+  mount.fs.release(file.ino, file.handle);
+  mount.onBatch = (_delta, send) => Bun.sleep(SLOW_BATCH_MS).then(send);
+  await mount.put("other", "closed");
+  const closing = outcomeOf(mount.opened.close());
+  mount.volume.tailLost(mount.volume.namespace.shard.durableSeq);
+  const outcome = await closing;
+  const next = ends.adopt(await LocalMount.start(tenant), ({ opened }) => opened.close());
+  expect(await next.list("")).toEqual(["log", "other"]);
+  expect([await next.read("other"), await next.read("log"), outcome]).toEqual(["closed", "synced", "EIO"]);
 });
