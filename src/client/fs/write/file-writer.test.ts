@@ -46,7 +46,10 @@ test.each([
   expect(mount.opened.writer.buffer.dirtyCells).toBe(0);
 });
 
-test("[TRUST-5] an unmount sends the batches although a file's writes are discarded during its last flush", async () => {
+test.each([
+  ["its writes are discarded", "EIO"],
+  ["it is refused", "EDQUOT"],
+] as const)("[TRUST-5] an unmount sends the batches although a file's last flush fails because %s", async (_cause, errno) => {
   await using ends = new AsyncDisposableStack();
   const node = ends.adopt(await TestNode.start(), (started) => started.stop());
   const tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
@@ -56,14 +59,15 @@ test("[TRUST-5] an unmount sends the batches although a file's writes are discar
   const file = await mount.open("log");
   await mount.write(file, "lost", "end");
   // The release's flush fails, so the writes stay for the unmount.
-  spyOn(mount.opened.writer, "flush").mockRejectedValueOnce(new FsError("EIO"));
+  const flush = spyOn(mount.opened.writer, "flush").mockRejectedValueOnce(new FsError("EIO"));
   mount.fs.release(file.ino, file.handle);
   mount.onBatch = (_delta, send) => Bun.sleep(SLOW_BATCH_MS).then(send);
   await mount.put("other", "closed");
+  if (errno === "EDQUOT") flush.mockRejectedValueOnce(new FsError(errno));
   const closing = outcomeOf(mount.opened.close());
-  mount.volume.tailLost(mount.volume.namespace.shard.durableSeq);
+  if (errno === "EIO") mount.volume.tailLost(mount.volume.namespace.shard.durableSeq);
   const outcome = await closing;
   const next = ends.adopt(await LocalMount.start(tenant), ({ opened }) => opened.close());
   expect(await next.list("")).toEqual(["log", "other"]);
-  expect([await next.read("other"), await next.read("log"), outcome]).toEqual(["closed", "synced", "EIO"]);
+  expect([await next.read("other"), await next.read("log"), outcome]).toEqual(["closed", "synced", errno]);
 });

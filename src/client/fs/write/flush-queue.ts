@@ -26,6 +26,11 @@ export class FlushQueue {
   }
 }
 
+/** Whether a flush has failed for want of a node, and not because of its own changes. */
+export function isNodeUnreachable(error: unknown): boolean {
+  return error instanceof TransportError || (error instanceof Error && error.cause instanceof TransportError);
+}
+
 /** Throws the first failure after trying all files. Stops early if the node is unreachable, as each further file would time out too. */
 export async function flushEach<File>(files: readonly File[], flush: (file: File) => Promise<void>): Promise<void> {
   const failures: unknown[] = [];
@@ -34,7 +39,7 @@ export async function flushEach<File>(files: readonly File[], flush: (file: File
     if (isUnreachable) return;
     await flush(file).catch((error: unknown) => {
       failures.push(error);
-      isUnreachable ||= error instanceof Error && error.cause instanceof TransportError;
+      isUnreachable ||= isNodeUnreachable(error);
     });
   });
   if (failures.length > 0) throw failures[0];
