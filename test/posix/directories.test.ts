@@ -221,3 +221,25 @@ lab.same(
     put("bottom", "b"); show("bottom", get("bottom"))
   `,
 );
+
+lab.prints(
+  "[ATTR-3] a process that looks at a directory, and then waits for a CPU, leaves no outdated link count behind",
+  py`
+    import signal, time
+    os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+    os.mkdir("p")
+    for what, look in [("stat", lambda: os.stat("p")), ("listing", lambda: [entry.stat() for entry in os.scandir()])]:
+        looker = os.fork()
+        if looker == 0:
+            # Such a process does not get the CPU just because its reply has woken it.
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+            while True: look()
+        counts = set()
+        for _ in range(300):
+            os.mkdir("p/sub"); time.sleep(0.0001); os.rmdir("p/sub"); time.sleep(0.001)
+            counts.add(os.stat("p").st_nlink)
+        os.kill(looker, signal.SIGKILL); os.wait()
+        show(what, counts)
+  `,
+  ["stat: {2}", "listing: {2}"],
+);

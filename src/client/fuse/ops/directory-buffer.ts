@@ -1,4 +1,5 @@
 import type { Attr, FillEntry, Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { fuse_dirent, fuse_direntplus, fuse_entry_out } from "#ffi/libfuse3/kernel.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
@@ -20,6 +21,8 @@ export class DirectoryBuffer {
   readonly #settings: ReplySettings;
   readonly #names: KernelNames;
   readonly #pages: PageCache;
+  /** The directories whose attributes are in the buffer. */
+  readonly #subdirectories: number[] = [];
   #directory = 0;
   #endingCount = 0;
   #capacity = 0;
@@ -38,6 +41,7 @@ export class DirectoryBuffer {
     this.#endingCount = this.#names.endingCount;
     this.#capacity = Math.min(size, BUFFER_BYTES);
     this.#used = 0;
+    this.#subdirectories.length = 0;
     this.#plus = plus;
   }
 
@@ -59,6 +63,7 @@ export class DirectoryBuffer {
       else {
         const isCached = isHeld && this.#names.given(this.#directory, name, ino);
         putEntry(words, start, attr, this.#settings, isCached);
+        if ((attr.mode & FileType.MASK) === FileType.DIRECTORY) this.#subdirectories.push(ino);
         listedAfterMove(attr.movedFrom);
       }
     }
@@ -78,6 +83,7 @@ export class DirectoryBuffer {
   finish(pid: number): void {
     if (!this.#plus) return;
     this.#names.lastEntries.note(pid, this.#directory, "", ANY_INO);
+    for (const ino of this.#subdirectories) this.#names.lateAttributes?.given(ino, pid);
     if (this.#endingCount === this.#names.endingCount) return;
     for (let at = 0; at < this.#used; ) {
       endTimeout(this.#words, at);

@@ -26,7 +26,7 @@ import { bytesOf } from "../wire/replies.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import { beforeEntering } from "./directory-bar.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
-import { changing, giveName, type NamedAttr } from "./directory-changes.ts";
+import { changing, giveAttributes, giveName, type NamedAttr } from "./directory-changes.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
 import { type LookedUp, lookup, replyLookup } from "./lookup.ts";
@@ -236,7 +236,10 @@ export const OPERATIONS: readonly Operation[] = [
       const coherent = after(current, (attr) => pages.beforeSize(attr)?.then(() => attr) ?? attr);
       return after(coherent, (seen) => after(sizes.getattrReply(pid, seen, isForIo), (attr) => ({ attr, isStatx })));
     },
-    reply: ({ replies }, req, { attr, isStatx }) => (isStatx ? replies.statx(req, attr) : replies.attr(req, attr)),
+    reply: ({ replies, names }, req, { attr, isStatx }) => {
+      giveAttributes(names, req.pid, attr);
+      return isStatx ? replies.statx(req, attr) : replies.attr(req, attr);
+    },
   }),
   operation<Attr>({
     name: "setattr",

@@ -6,11 +6,18 @@ import { pollUntil } from "#common/async/poll.ts";
 const ENOUGH_CPU_NS = 500_000;
 const POLL_MS = 1;
 
-/** The CPU time of a thread that runs or waits for a CPU. null: it sleeps again, has exited, or is hidden from this process. */
+/** Whether a thread runs or waits for a CPU. false: it sleeps again, has exited, or is hidden from this process. */
+export function isRunnable(pid: number): boolean {
+  try {
+    return readFileSync(`/proc/${pid}/status`, "latin1").includes("\nState:\tR");
+  } catch {
+    return false;
+  }
+}
+
 function cpuNsIfRunnable(pid: number): number | null {
   try {
-    if (!readFileSync(`/proc/${pid}/status`, "latin1").includes("\nState:\tR")) return null;
-    return Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, "latin1"), 10);
+    return isRunnable(pid) ? Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, "latin1"), 10) : null;
   } catch {
     return null;
   }
