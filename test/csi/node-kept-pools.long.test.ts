@@ -95,7 +95,8 @@ test("[POD-14] a running pod keeps its pool after a kill of the plugin", async (
 
 test("[POD-14] a running pod keeps its pool after an outage that has wiped its caches", async () => {
   await node.kill();
-  await until(async () => (await pools()).every(({ users }) => users.length === 0), "the wipe");
+  await plugin.untilLogged("the caches are wiped");
+  await until(async () => (await pools()).some(({ users }) => users.length > 0), "the hold during the outage");
   await node.restart();
   await expectSamePool();
   await running.end("a");
