@@ -115,6 +115,20 @@ describe("the checker of names", () => {
     expect([judge(1, true), judge(0, true), judge(1, false)]).toEqual([verdict, "violation", "violation"]);
   });
 
+  test("accepts EINVAL for a directory that this mount's rename has carried along, but only if that has raced with the move", () => {
+    const verdicts = ["2-4", "5-6"].map((times) => {
+      const lines = [
+        "1-3 exchange p/r p/y -> ok",
+        "1-3 rename p/y y -> ok",
+        `${times} rename p/r q/z -> ok`,
+        "7-8 rename q <p/r>z -> EINVAL",
+      ];
+      const calls = lines.map(parse).map((call, index) => ({ ...call, mount: index < 2 ? 1 : 0 }));
+      return checkOrder({ tree: TREE, calls, allowsOldPlaces: true }).is;
+    });
+    expect(verdicts).toEqual(["ordered", "violation"]);
+  });
+
   test("reports the violation without the reads that play no part", () => {
     const lines = ["1-2 mknod p/z 9 -> ok", "1-2 list q -> []", "3-4 stat p/z -> ENOENT", "5-6 unlink p/z -> ok"];
     expect(

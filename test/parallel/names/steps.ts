@@ -53,6 +53,8 @@ export class Steps {
   readonly #followsLinkRace: boolean;
   /** DIFF-14: before this call has ended, a file has got a second link, and then its mount has removed a name. */
   readonly #followsOwnRemoval: boolean;
+  /** DIFF-12: before this call has ended, its mount and another have renamed at the same time. */
+  readonly #followsRenameRace: boolean;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -70,6 +72,11 @@ export class Steps {
     const links = earlier.filter(({ kind }) => kind === "link");
     this.#followsOwnRemoval = removals.some(({ mount, endMs }) => mount === call.mount && links.some(({ beginMs }) => beginMs <= endMs));
     this.#followsLinkRace = links.some((link) => removals.some((other) => other.mount !== link.mount && overlap(other, link)));
+    const { own = [], others = [] } = Object.groupBy(
+      earlier.filter(({ kind }) => RENAMES.includes(kind)),
+      ({ mount }) => (mount === call.mount ? "own" : "others"),
+    );
+    this.#followsRenameRace = own.some((one) => others.some((other) => overlap(one, other)));
   }
 
   first(): Step[] {
@@ -131,10 +138,14 @@ export class Steps {
     return (error === "ELOOP" || mayBeLocked) && view.formerParents(found, mount).length > 0;
   }
 
-  /** DIFF-12: a descriptor's ancestors are not looked up again, so the kernel judges by their old places. */
+  /**
+   * DIFF-12: a descriptor's ancestors are not looked up again, so the kernel judges by their old places. If this mount has renamed the old
+   * name during the move, the kernel has carried the directory along to that rename's target.
+   */
   #isWithin({ descriptor }: Place, directory: Inode, ancestor: Inode): Fact {
-    const mayBeOld = this.#allowsOldPlaces && Boolean(descriptor);
-    return (view) => (mayBeOld ? view.wasWithin(directory, ancestor, this.#call.mount) : view.isWithin(directory, ancestor));
+    const { mount } = this.#call;
+    if (!this.#allowsOldPlaces || !descriptor) return (view) => view.isWithin(directory, ancestor);
+    return (view) => view.wasWithin(directory, ancestor, mount) || (this.#followsRenameRace && view.wasMoved(directory, mount));
   }
 
   #walk(key: string, from: Inode, names: readonly string[], next: Next<[Inode]>): Step[] {

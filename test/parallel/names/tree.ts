@@ -100,9 +100,18 @@ export class Tree {
 
   /** Like isWithin, for a mount whose kernel can have missed any move of another mount. */
   wasWithin(directory: Inode, ancestor: Inode, mount: number): boolean {
+    return this.#everAbove(directory, mount).has(ancestor);
+  }
+
+  /** Whether another mount has moved the directory, or one above it, to another parent. */
+  wasMoved(directory: Inode, mount: number): boolean {
+    return [...this.#everAbove(directory, mount)].some((at) => this.formerParents(at, mount).length > 0);
+  }
+
+  #everAbove(directory: Inode, mount: number): Set<Inode> {
     const above = new Set([directory]);
     for (const at of above) for (const parent of [this.field(at, "parent"), ...this.formerParents(at, mount)]) above.add(parent);
-    return above.has(ancestor);
+    return above;
   }
 }
 
