@@ -100,6 +100,12 @@ export class NewInode {
 
   /** Caches the inode, after the delta `version` has stored its records. */
   adopt(namespace: NamespaceCache, version: number, leased: boolean): Inode {
+    // While the response has waited for a recall, another call may have fetched the inode, and changed it.
+    const fetched = namespace.peek(this.number);
+    if (fetched?.fileId === this.fileId) {
+      fetched.setCommittedSeq(Math.max(fetched.committedSeq, version));
+      return fetched;
+    }
     const isDirectory = this.type === FileType.DIRECTORY;
     const counters = isDirectory ? { links: 0, entries: 0, mtimeSec: 0, mtimeNsec: 0, bumps: 0 } : null;
     const { number, attributes } = this;
