@@ -7,7 +7,7 @@ import { cleanUp, declareFault, KISEKI, runOk, TestMount, type TestNode, tempDir
 import { DISCONNECT_SECONDS, nodeWithPolicy } from "../support/mount/outage.ts";
 import { DelayRelay } from "../support/node/delay-relay.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
-import { ROOT, runOkAs } from "../support/posix/users.ts";
+import { ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 import { TestVolume } from "./support/plugin.ts";
 import { type Container, Machine } from "./survival-site.ts";
 
@@ -98,6 +98,7 @@ test("[POD-14] a running pod keeps its pool after an outage that has wiped its c
   await plugin.untilLogged("the caches are wiped");
   await until(async () => (await pools()).some(({ users }) => users.length > 0), "the hold during the outage");
   await node.restart();
+  await until(async () => (await runAs(ROOT, machine.outside(running.pathFor("a")), "ls")).status === 0, "the reconnect");
   await expectSamePool();
   await running.end("a");
 });
