@@ -129,6 +129,15 @@ describe("the checker of names", () => {
     expect(verdicts).toEqual(["ordered", "violation"]);
   });
 
+  test("[CRASH-2] accepts ESTALE for a descriptor only during a fault, and only if its directory is removed", () => {
+    const histories = [
+      ["1-2 rmdir q -> ok", "3-4 list <q> disturbed -> ESTALE"],
+      ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"],
+      ["3-4 list <q> disturbed -> ESTALE"],
+    ];
+    expect(histories.map((lines) => checkOrder(historyOf(lines)).is)).toEqual(["ordered", "violation", "violation"]);
+  });
+
   test("reports the violation without the reads that play no part", () => {
     const lines = ["1-2 mknod p/z 9 -> ok", "1-2 list q -> []", "3-4 stat p/z -> ENOENT", "5-6 unlink p/z -> ok"];
     expect(

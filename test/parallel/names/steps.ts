@@ -53,7 +53,7 @@ export class Steps {
   readonly #followsLinkRace: boolean;
   /** DIFF-14: before this call has ended, a file has got a second link, and then its mount has removed a name. */
   readonly #followsOwnRemoval: boolean;
-  /** DIFF-12: before this call has ended, its mount and another have renamed at the same time. */
+  /** DIFF-12: before this call has ended, its mount and another have renamed one name at the same time. */
   readonly #followsRenameRace: boolean;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
@@ -68,7 +68,7 @@ export class Steps {
     this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
     this.#beside = calls.filter((other) => other !== call && overlap(other, call));
     const earlier = calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined);
-    const removals = earlier.filter(isRemoval);
+    const removals = earlier.filter(({ kind }) => kind === "unlink" || kind === "rename");
     const links = earlier.filter(({ kind }) => kind === "link");
     this.#followsOwnRemoval = removals.some(({ mount, endMs }) => mount === call.mount && links.some(({ beginMs }) => beginMs <= endMs));
     this.#followsLinkRace = links.some((link) => removals.some((other) => other.mount !== link.mount && overlap(other, link)));
@@ -76,7 +76,7 @@ export class Steps {
       earlier.filter(({ kind }) => RENAMES.includes(kind)),
       ({ mount }) => (mount === call.mount ? "own" : "others"),
     );
-    this.#followsRenameRace = own.some((one) => others.some((other) => overlap(one, other)));
+    this.#followsRenameRace = own.some((one) => others.some((other) => overlap(one, other) && shareSource(one, other)));
   }
 
   first(): Step[] {
@@ -157,7 +157,10 @@ export class Steps {
   }
 
   #inode(key: string, { descriptor = "", path }: Place, next: Next<[Inode]>): Step[] {
-    return this.#walk(key, this.#initial.resolve(namesOf(descriptor)), namesOf(path), next);
+    const from = this.#initial.resolve(namesOf(descriptor));
+    // CRASH-2: the node keeps nothing of a directory that was removed while the mount had no process.
+    const isLost = this.#call.isDisturbed ? this.#failsIf("ESTALE", `lost ${from}`, (view) => view.isRemoved(from)) : [];
+    return [...isLost, ...this.#walk(key, from, namesOf(path), next)];
   }
 
   #entry(key: string, place: Place, next: Next<[Entry]>): Step[] {
@@ -231,8 +234,8 @@ export class Steps {
     const { directory, name } = target;
     const key = `${inode} ${directory}`;
     // TRASH-10: a file that another mount deletes after this call has looked it up still has its link in the trash.
-    const mayBeInTrash = this.#hasTrash && this.#beside.some((other) => isRemoval(other) && other.mount !== this.#call.mount);
-    const canLink = (tree: Tree) => !isDirectory(inode) && (mayBeInTrash || !tree.isRemoved(inode)) && isFree(tree, target);
+    const exists = (tree: Tree) => !tree.isRemoved(inode) || (this.#hasTrash && tree.field(inode, "remover") !== this.#call.mount);
+    const canLink = (tree: Tree) => !isDirectory(inode) && exists(tree) && isFree(tree, target);
     return [
       ...this.#failsWith("EPERM", isDirectory(inode)),
       ...this.#failsWith("ENOENT", this.#followsOwnRemoval && this.#allowsOldPlaces && !isDirectory(inode)),
@@ -256,7 +259,10 @@ export class Steps {
   #remove(entry: Entry): Step[] {
     const { directory, name } = entry;
     const expectsDirectory = this.#call.kind === "rmdir";
-    const edit = (tree: Tree) => isRemovable(tree, tree.entry(directory, name), expectsDirectory) && new Edit(tree).detach(directory, name);
+    const edit = (tree: Tree) => {
+      const found = tree.entry(directory, name);
+      return isRemovable(tree, found, expectsDirectory) && new Edit(tree).detach(directory, name).set(found, "remover", this.#call.mount);
+    };
     if (this.#call.error === undefined) return this.#changes(`${directory}`, edit);
     return this.#lookUp("remove", entry, (found) =>
       found === undefined ? this.#failsWith("ENOENT") : this.#refusesRemoval(found, expectsDirectory),
@@ -302,8 +308,10 @@ function overlap(one: Call, other: Call): boolean {
   return one.beginMs <= other.endMs && one.endMs >= other.beginMs;
 }
 
-function isRemoval({ kind, error }: Call): boolean {
-  return (kind === "unlink" || kind === "rename") && error === undefined;
+/** Whether two renames can have moved the same entry. */
+function shareSource(one: Call, other: Call): boolean {
+  const sources = ({ kind, at, to }: Call) => (kind === "exchange" ? [at, to] : [at]).map(({ path }) => namesOf(path).at(-1));
+  return sources(one).some((name) => sources(other).includes(name));
 }
 
 function isFree(tree: Tree, { directory, name }: Entry): boolean {
@@ -320,7 +328,8 @@ function renamed(tree: Tree, { kind, mount }: Call, source: Entry, target: Entry
   const edit = new Edit(tree).detach(source.directory, source.name).noteMove(moved, source.directory, target.directory, mount);
   if (replaced === undefined) return kind !== "exchange" && isFree(tree, target) && edit.attach(target.directory, target.name, moved);
   edit.detach(target.directory, target.name).attach(target.directory, target.name, moved);
-  if (kind !== "exchange") return kind === "rename" && isRemovable(tree, replaced, isDirectory(moved)) && edit;
+  if (kind !== "exchange")
+    return kind === "rename" && isRemovable(tree, replaced, isDirectory(moved)) && edit.set(replaced, "remover", mount);
   edit.attach(source.directory, source.name, replaced).noteMove(replaced, target.directory, source.directory, mount);
   return !tree.isWithin(source.directory, replaced) && edit;
 }

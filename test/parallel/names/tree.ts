@@ -7,7 +7,8 @@ const ROOT: Inode = 0;
 export const inodeOf = (mode: number, isDirectory: boolean): Inode => (isDirectory ? mode : -mode);
 export const isDirectory = (inode: Inode): boolean => inode >= 0;
 
-type Field = "mode" | "mtime" | "links" | "parent";
+/** `remover` is the mount that has last removed a name of the inode. */
+type Field = "mode" | "mtime" | "links" | "parent" | "remover";
 /** New values of entries and fields. An entry without a value is removed. */
 export type Writes = ReadonlyMap<string, number | undefined>;
 
