@@ -18,8 +18,13 @@ function pathWith(...programs: string[]): string {
 /** `bun test` without FUSE, in a repository that has this runner and one test in each file. */
 function bunTestIn(bodies: Record<string, string>): (...args: string[]) => ReturnType<typeof run> {
   const cwd = tempDirectory("clone-");
-  const preloaded = ["test/random/settings.ts", "test/support/mount/expired-waits.ts", "test/support/warnings"];
-  for (const path of ["bunfig.toml", "package.json", "src/common/async", "test/runner", ...preloaded])
+  const preloaded = [
+    "test/random/settings.ts",
+    "test/support/invariants.ts",
+    "test/support/mount/expired-waits.ts",
+    "test/support/warnings",
+  ];
+  for (const path of ["bunfig.toml", "package.json", "src/common", "test/runner", ...preloaded])
     cpSync(join(REPO, path), join(cwd, path), { recursive: true, filter: (source) => !source.endsWith(".test.ts") });
   symlinkSync(join(REPO, "node_modules"), join(cwd, "node_modules"));
   for (const [name, body] of Object.entries(bodies)) {
