@@ -62,6 +62,8 @@ export interface History {
   readonly hasTrash?: boolean;
   /** Whether calls may fail as in DIFF-12, because a kernel keeps a moved directory at its old place. */
   readonly allowsOldPlaces?: boolean;
+  /** The mount whose process is killed or upgraded during the calls. */
+  readonly restarted?: number;
 }
 
 export const namesOf = (path: string): string[] => path.split("/").filter((name) => name !== "");

@@ -129,13 +129,10 @@ describe("the checker of names", () => {
     expect(verdicts).toEqual(["ordered", "violation"]);
   });
 
-  test("[CRASH-2] accepts ESTALE for a descriptor only during a fault, and only if its directory is removed", () => {
-    const histories = [
-      ["1-2 rmdir q -> ok", "3-4 list <q> disturbed -> ESTALE"],
-      ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"],
-      ["3-4 list <q> disturbed -> ESTALE"],
-    ];
-    expect(histories.map((lines) => checkOrder(historyOf(lines)).is)).toEqual(["ordered", "violation", "violation"]);
+  test("[SHARE-17, CRASH-2] accepts ESTALE for a descriptor only if its directory is removed, and its mount has restarted", () => {
+    const lines = ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"];
+    const judge = (some: string[], restarted: number) => checkOrder({ ...historyOf(some), restarted }).is;
+    expect([judge(lines, 0), judge(lines, 1), judge(lines.slice(1), 0)]).toEqual(["ordered", "violation", "violation"]);
   });
 
   test("reports the violation without the reads that play no part", () => {

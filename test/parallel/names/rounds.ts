@@ -20,6 +20,13 @@ const SLOW_MS = 1_000;
 /** This file gets all calls of each round that has no order. */
 const HISTORY_FILE = process.env.KISEKI_TEST_NAMES_HISTORIES;
 
+interface Struck {
+  /** The mounts for which SHARE-2 is suspended. */
+  readonly disturbed: readonly number[];
+  /** The mount that has got a new process. */
+  readonly restarted?: number;
+}
+
 export interface Played {
   readonly title: string;
   readonly round: Round;
@@ -61,10 +68,11 @@ export class Rounds {
     return { title, round, roots, outcome };
   }
 
-  /** Looks at the round's tree from each mount, and judges all its calls. `disturbed` has the mounts that a fault struck during `play`. */
-  async judge({ title, round, roots, outcome }: Played, disturbed: readonly number[] = [], isInFault = false): Promise<void> {
+  /** Looks at the round's tree from each mount, and judges all its calls. `fault` has struck during `play`. */
+  async judge({ title, round, roots, outcome }: Played, fault?: Struck): Promise<void> {
+    const { disturbed = [], restarted } = fault ?? {};
     const note = (violation: string | null): void => void (violation !== null && this.violations.push(`${title}: ${violation}`));
-    note(findStall(outcome, isInFault ? HANG_IN_FAULT_MS : CALL_MAX_MS));
+    note(findStall(outcome, fault === undefined ? CALL_MAX_MS : HANG_IN_FAULT_MS));
     this.hasHung ||= !outcome.isComplete;
     if (this.hasHung) return;
     const survey = await this.#callers.run({ roots, processes: roots.map((_, mount) => [round.survey(mount)]), hangMs: HANG_MS });
@@ -75,7 +83,7 @@ export class Rounds {
     const calls = [...outcome.calls.map((call) => ({ ...call, isDisturbed: disturbed.includes(call.mount) })), ...survey.calls].map(
       (call) => ({ ...call, beginMs: call.beginMs - startMs, endMs: call.endMs - startMs }),
     );
-    const verdict = checkOrder({ tree: round.tree, calls, hasTrash: this.#hasTrash, allowsOldPlaces: round.allowsOldPlaces });
+    const verdict = checkOrder({ tree: round.tree, calls, hasTrash: this.#hasTrash, allowsOldPlaces: round.allowsOldPlaces, restarted });
     if (verdict.is !== "ordered" && HISTORY_FILE !== undefined)
       appendFileSync(HISTORY_FILE, `${[title, ...calls.toSorted((a, b) => a.beginMs - b.beginMs).map(show)].join("\n")}\n`);
     if (verdict.is === "violation") note(verdict.report);

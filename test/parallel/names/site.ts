@@ -119,7 +119,9 @@ class Site {
     // CRASH-2: the names that a killed process gave to its kernel have to time out.
     if (fault === "mount-kill") await Bun.sleep(ENTRY_TIMEOUT_MS);
     // SHARE-2 has no exception for a live upgrade.
-    for (const round of played) await this.#rounds.judge(round, fault === "mount-replace" ? [] : victims, true);
+    const disturbed = fault === "mount-replace" ? [] : victims;
+    const restarted = fault.startsWith("mount") ? victims[0] : undefined;
+    for (const round of played) await this.#rounds.judge(round, { disturbed, restarted });
   }
 
   async #strike(fault: Fault | "failover", mount: TestMount): Promise<void> {

@@ -49,6 +49,7 @@ export class Steps {
   readonly #hasTrash: boolean;
   readonly #allowsOldPlaces: boolean;
   readonly #hasOtherMounts: boolean;
+  readonly #isRestarted: boolean;
   /** TRASH-10: before this call has ended, one mount has linked a file while another removed a name. */
   readonly #followsLinkRace: boolean;
   /** DIFF-14: before this call has ended, a file has got a second link, and then its mount has removed a name. */
@@ -59,13 +60,19 @@ export class Steps {
   readonly #beside: readonly Call[];
 
   /** `allNames` has each name that a directory can have in this history. */
-  constructor(call: Call, initial: Tree, allNames: readonly string[], { calls, hasTrash = false, allowsOldPlaces = false }: History) {
+  constructor(
+    call: Call,
+    initial: Tree,
+    allNames: readonly string[],
+    { calls, hasTrash = false, allowsOldPlaces = false, restarted }: History,
+  ) {
     this.#call = call;
     this.#initial = initial;
     this.#allNames = allNames;
     this.#hasTrash = hasTrash;
     this.#allowsOldPlaces = allowsOldPlaces;
     this.#hasOtherMounts = calls.some(({ mount }) => mount !== call.mount);
+    this.#isRestarted = restarted === call.mount;
     this.#beside = calls.filter((other) => other !== call && overlap(other, call));
     const earlier = calls.filter(({ beginMs, error }) => beginMs <= call.endMs && error === undefined);
     const removals = earlier.filter(({ kind }) => kind === "unlink" || kind === "rename");
@@ -158,8 +165,8 @@ export class Steps {
 
   #inode(key: string, { descriptor = "", path }: Place, next: Next<[Inode]>): Step[] {
     const from = this.#initial.resolve(namesOf(descriptor));
-    // CRASH-2: the node keeps nothing of a directory that was removed while the mount had no process.
-    const isLost = this.#call.isDisturbed ? this.#failsIf("ESTALE", `lost ${from}`, (view) => view.isRemoved(from)) : [];
+    // SHARE-17: the node keeps nothing of a removed directory, so a new process of the mount cannot find it.
+    const isLost = this.#isRestarted ? this.#failsIf("ESTALE", `lost ${from}`, (view) => view.isRemoved(from)) : [];
     return [...isLost, ...this.#walk(key, from, namesOf(path), next)];
   }
 
