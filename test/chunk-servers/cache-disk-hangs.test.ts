@@ -2,12 +2,12 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, onCleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { isMounted } from "../support/mount/test-mount.ts";
 import { smallDisk } from "../support/node/disk.ts";
-import { isRunning } from "../support/node/test-node.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { expectFile, store, TWO_SERVERS } from "./traffic.ts";
 
@@ -48,7 +48,8 @@ test.concurrent.each([
     expect(node.log()).not.toContain("a chunk server has ended");
 
     process.kill(node.pid, "SIGTERM");
-    await until(() => !isRunning(node.pid));
+    // The threads that wait for the frozen disk cannot exit.
+    await until(() => startTicksOf(node.pid) === null, "the main thread to exit");
     const samePorts = ["--listen", node.addr, ...(servers.length === 0 ? [] : ["--chunk-server-port", node.serverAddr(0).split(":")[1]])];
     await TestNode.start({ ...options, dataDir: node.dataDir, args: [...options.args, ...samePorts] });
     await expectFile(node, "cold", cold);

@@ -9,8 +9,8 @@ import { MIB } from "#common/protocol/limits.ts";
 import { until } from "../support/deadline.ts";
 import { freePort, freePortRange } from "../support/free-port.ts";
 import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { isRunning } from "../support/is-running.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
-import { isRunning } from "../support/node/test-node.ts";
 import { metric, NO_DISK_CACHE, store, TWO_SERVERS, underLoad } from "./traffic.ts";
 
 /** 24 chunks: each server gets some, except in one of 8 million runs. */

@@ -5,10 +5,10 @@ import { join } from "node:path";
 import { readPoolRecord } from "#client/cache/pool/pool-record.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { isRunning } from "../support/is-running.ts";
 import { cacheStats, filesBelow, logLines, untilIdle } from "../support/mount/l2.ts";
 import { poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { smallDisk } from "../support/node/disk.ts";
-import { isRunning } from "../support/node/test-node.ts";
 
 const DATASET = "/MARK-dataset";
 /** The bytes of one file's owner and group also spell a marker. */

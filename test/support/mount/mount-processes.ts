@@ -2,6 +2,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { DEADLINE_MS } from "../deadline.ts";
+import { isRunning } from "../is-running.ts";
 import { signalQuietly } from "../warnings/signals.ts";
 import { allowWarnings } from "../warnings/warnings.ts";
 
@@ -42,18 +43,10 @@ export function killClient(path: string): number[] {
   return pids;
 }
 
-/** Waits for killed processes to exit. They hold their files and locks until the last thread returns from disk I/O. */
+/** Waits for killed processes to exit. */
 export async function untilDead(pids: readonly number[]): Promise<void> {
   const deadline = performance.now() + DEADLINE_MS;
-  while (!pids.every(isDead) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
-}
-
-function isDead(pid: number): boolean {
-  try {
-    return /^State:\tZ.*^Threads:\t1$/ms.test(readFileSync(`/proc/${pid}/status`, "utf8"));
-  } catch {
-    return true;
-  }
+  while (pids.some(isRunning) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
 }
 
 function processesOf(path: string, isWanted: (command: string) => boolean): number[] {

@@ -11,6 +11,7 @@ import { isSiteConfiguration, SITE_CHUNK_SERVERS } from "../configuration.ts";
 import { DEADLINE_MS, until } from "../deadline.ts";
 import { freePort, freePortRange } from "../free-port.ts";
 import { requireInvariants } from "../invariants.ts";
+import { isRunning } from "../is-running.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
 import { beginTeardown, declareFault } from "../warnings/warnings.ts";
@@ -269,14 +270,5 @@ export class TestNode implements AsyncDisposable {
       }
       await Bun.sleep(START_POLL_MS);
     }
-  }
-}
-
-/** False for a zombie, which an init process in a container may never reap. */
-export function isRunning(pid: number): boolean {
-  try {
-    return !/^State:\s+[ZX]/m.test(readFileSync(`/proc/${pid}/status`, "utf8"));
-  } catch {
-    return false;
   }
 }
