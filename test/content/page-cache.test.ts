@@ -169,6 +169,31 @@ for (const [form, env] of FORMS) {
       2 * HOOK_TIMEOUT_MS,
     );
 
+    test(
+      "a mapping's writeback does not undo a hole in the same page while the hole's commit is in flight",
+      async () => {
+        // Without write-behind, each hole waits for the node.
+        await using mount = await TestMount.mount(lab.node, { tenant: "holes", args: ["-o", "wsync"], env });
+        const lines = await lab.python(
+          mount.path,
+          py`
+            put("f", bytes(4096)); fd = os.open("f", os.O_RDWR); shared = mmap.mmap(fd, 4096); libc = ctypes.CDLL(None); sys.stdout.flush()
+            child = os.fork(); undone = stores = 0
+            if child == 0:
+                for _ in range(${ROUNDS} // 10):
+                    os.pwrite(fd, b"o" * 512, 0); os.fsync(fd); fallocate(fd, 3, 0, 512); undone += os.pread(fd, 512, 0) != bytes(512)
+                show("undone holes", undone); sys.stdout.flush(); os._exit(0)
+            while os.waitpid(child, os.WNOHANG)[0] == 0:
+                shared[4000:4008] = (int.from_bytes(shared[4000:4008], "little") + 1).to_bytes(8, "little"); stores += 1
+                libc.sync_file_range(fd, ctypes.c_int64(0), ctypes.c_int64(0), 2)
+            shared.flush(); show("lost stores", stores - int.from_bytes(get("f")[4000:4008], "little"))
+          `,
+        );
+        expect(lines).toEqual(["undone holes: 0", "lost stores: 0"]);
+      },
+      2 * HOOK_TIMEOUT_MS,
+    );
+
     lab.prints(
       "copy_file_range into a part of a page discards no concurrent store of a mapping to its other bytes",
       py`

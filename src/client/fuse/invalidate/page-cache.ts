@@ -49,6 +49,8 @@ export class PageCache {
   readonly #emptiedBy = new Map<number, HandleId>();
   /** The ranges that other writes have replaced (rule 4), by inode. */
   readonly #replaced = new Map<number, Set<FileRange>>();
+  /** For each inode, resolves when the writebacks that could not be buffered at once have ended. */
+  readonly #waitingWritebacks = new Map<number, Promise<void>>();
 
   constructor(dropPages: DropPages) {
     this.dropPages = dropPages;
@@ -128,6 +130,18 @@ export class PageCache {
     const ranges = this.#replaced.get(ino);
     ranges?.delete(range);
     if (ranges?.size === 0) this.#replaced.delete(ino);
+  }
+
+  noteWaitingWriteback(ino: number, writing: Promise<number>): void {
+    const all: Promise<void> = Promise.allSettled([this.#waitingWritebacks.get(ino), writing]).then(() => {
+      if (this.#waitingWritebacks.get(ino) === all) this.#waitingWritebacks.delete(ino);
+    });
+    this.#waitingWritebacks.set(ino, all);
+  }
+
+  /** Rule 4 does not reach a writeback that has begun. A change that does not queue behind the file's writes awaits this first. */
+  earlierWritebacks(ino: number): Promise<void> | undefined {
+    return this.#waitingWritebacks.get(ino);
   }
 
   /** Rule 4: the parts of a writeback that no other write has replaced. null: all of it. */
