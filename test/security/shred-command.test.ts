@@ -56,7 +56,10 @@ test("[OUTAGE-4] with the CA: the name must be typed or --yes given; afterwards 
   expect(done).toMatchObject({ status: 0, stderr: "" });
   expect(done.stdout).toBe("kiseki: tenant acme is shredded: its key is destroyed, and its data can no longer be decrypted\n");
   const again = await shred("acme", "--ca", pki, "--yes");
-  expect(again).toMatchObject({ status: 0, stdout: expect.stringContaining("was shredded before") });
+  expect(again).toMatchObject({
+    status: 0,
+    stdout: "kiseki: tenant acme was shredded before; if that command failed, its error says what was left to do\n",
+  });
 
   for (const restart of [false, true]) {
     if (restart) await node.restart("SIGKILL");

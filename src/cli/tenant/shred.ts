@@ -51,7 +51,8 @@ export async function shredTenantCommand(
     }
   }
   if (keys === null) {
-    process.stdout.write(`kiseki: tenant ${name} was shredded before; nothing is left to destroy\n`);
+    // A node refuses the tenant as soon as the keys are deleted, so its refusal does not prove that their remains are overwritten.
+    process.stdout.write(`kiseki: tenant ${name} was shredded before; if that command failed, its error says what was left to do\n`);
     return;
   }
   const destroyed = keys === 0 ? "it had no key yet" : keys === 1 ? "its key is destroyed" : `its ${keys} keys are destroyed`;
