@@ -246,6 +246,25 @@ os.ftruncate(fd, 0); print("cut", os.fstat(fd).st_blocks)
   ]);
 });
 
+test("[DIFF-6] fallocate beyond the limit is refused beside a mapping's writeback of the same file", async () => {
+  await using own = await limitedNode();
+  await using mount = await TestMount.mount(own);
+  const program = `
+import ctypes, errno, mmap, os, sys
+libc = ctypes.CDLL(None, use_errno=True); long = ctypes.c_long
+fd = os.open(sys.argv[1] + "/mapped", os.O_RDWR | os.O_CREAT); os.write(fd, bytes(4096)); os.fsync(fd)
+shared = mmap.mmap(fd, 4096); stores = 0
+child = os.fork()
+if child == 0:
+    ends = {libc.fallocate(fd, 1, long(4096), long(100 * 2**20)) and errno.errorcode[ctypes.get_errno()] for _ in range(20)}
+    print(*ends, flush=True); os._exit(0)
+while os.waitpid(child, os.WNOHANG)[0] == 0:
+    stores += 1; shared[:8] = stores.to_bytes(8, "little"); libc.sync_file_range(fd, long(0), long(0), 2)
+shared.flush(); print("lost stores", stores - int.from_bytes(os.pread(fd, 8, 0), "little"))
+`;
+  expect(await runOk("python3", ["-c", program, mount.path])).toBe("EDQUOT\nlost stores 0\n");
+});
+
 test("[NODE-7, QUOTA-1] names and extended attributes count against the limit; renames, changes and deletions still work", async () => {
   await using own = await limitedNode("20M");
   await using filled = await TestMount.mount(own);

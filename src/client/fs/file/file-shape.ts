@@ -180,36 +180,49 @@ async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, fi
   });
 }
 
-/** fallocate(2). Space is reserved only for the life of the mount: see Reservations. The caller holds the inode's lock. */
-export async function fallocate(
+/** The part of fallocate(2) that punches or zeroes a range. The caller holds the inode's lock. */
+export async function zeroRange(
   namespace: NamespaceCache,
   writer: FileWriter,
   inode: Inode,
   caller: Caller,
   mode: number,
   offset: Offset,
-  length: Offset,
+  end: Offset,
 ): Promise<void> {
-  const end = addOffset(offset, length);
-  const keepsSize = (mode & FallocateMode.KEEP_SIZE) !== 0;
   const punches = (mode & FallocateMode.PUNCH_HOLE) !== 0;
-  const zeroes = (mode & FallocateMode.ZERO_RANGE) !== 0;
-  const known = FallocateMode.KEEP_SIZE | FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE;
-  if ((mode & ~known) !== 0 || (punches && (zeroes || !keepsSize))) throw new FsError("EOPNOTSUPP");
   // cp --sparse=always punches each hole beyond the end of its copy. A commit for each would send all extents again.
   const isBeyondEnd = punches && offset >= inode.size && namespace.isCurrent(inode) && !inode.content.isHidden;
   if (isBeyondEnd) await markModified(namespace, inode, caller);
-  else if (punches || zeroes) {
+  else {
     await writer.flushLocked(namespace, inode, false);
     await clearRange(namespace, inode, caller, offset, end);
   }
-  if (punches || zeroes) {
-    inode.content.noteZeroed(offset, end);
-    if (punches) writer.space.unreserve(inode, offset, end);
-  }
-  if (!punches) await reserve(namespace, writer, inode, offset, end);
-  if (!keepsSize) await extend(namespace, writer, inode, caller, end);
-  else if (!punches && !zeroes) await markModified(namespace, inode, caller);
+  inode.content.noteZeroed(offset, end);
+  if (punches) writer.space.unreserve(inode, offset, end);
+}
+
+/**
+ * The part of fallocate(2) that reserves space, which lasts only for the life of the mount: see Reservations. It takes the inode's lock
+ * itself, because WriteSpace.reserve must run without it.
+ * @throws FsError EDQUOT, ENOSPC
+ */
+export async function allocateRange(
+  namespace: NamespaceCache,
+  writer: FileWriter,
+  inode: Inode,
+  caller: Caller,
+  mode: number,
+  offset: Offset,
+  end: Offset,
+): Promise<void> {
+  // Offsets beyond 8 PiB are not tracked, so only check the free space. No site has that much, and a sparse file's tail needs no
+  // reservation.
+  if (typeof offset === "number" && typeof end === "number")
+    await writer.space.reserve(namespace, inode, await inode.locked(() => holesIn(namespace, writer, inode, offset, end)));
+  else if (distance(offset, end, Number.MAX_SAFE_INTEGER) > (await namespace.shard.statfs()).freeBytes) throw new FsError("ENOSPC");
+  if ((mode & FallocateMode.KEEP_SIZE) === 0) await inode.locked(() => extend(namespace, writer, inode, caller, end));
+  else if ((mode & FallocateMode.ZERO_RANGE) === 0) await inode.locked(() => markModified(namespace, inode, caller));
 }
 
 /** The stored attributes after a change of the content. @throws FsError EIO: the caller has lost its lock */
@@ -232,17 +245,13 @@ async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inod
   if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
 }
 
-/**
- * Reserves space for the holes in the range.
- * @throws FsError EDQUOT, ENOSPC
- */
-async function reserve(namespace: NamespaceCache, writer: FileWriter, inode: Inode, offset: Offset, end: Offset): Promise<void> {
-  // Offsets beyond 8 PiB are not tracked, so only check the free space. No site has that much, and a sparse file's tail needs no
-  // reservation.
-  if (typeof offset !== "number" || typeof end !== "number") {
-    if (distance(offset, end, Number.MAX_SAFE_INTEGER) > (await namespace.shard.statfs()).freeBytes) throw new FsError("ENOSPC");
-    return;
-  }
+async function holesIn(
+  namespace: NamespaceCache,
+  writer: FileWriter,
+  inode: Inode,
+  offset: number,
+  end: number,
+): Promise<{ start: number; end: number }[]> {
   // Dirty bytes already have their own credit.
   await writer.flushLocked(namespace, inode, false);
   const holes: { start: number; end: number }[] = [];
@@ -260,7 +269,7 @@ async function reserve(namespace: NamespaceCache, writer: FileWriter, inode: Ino
     }
   }
   if (from < end) holes.push({ start: from, end });
-  await writer.space.reserve(namespace, inode, holes);
+  return holes;
 }
 
 /** The equivalent of the kernel's file_modified(), for a call that changes no content. */
