@@ -265,6 +265,18 @@ shared.flush(); print("lost stores", stores - int.from_bytes(os.pread(fd, 8, 0),
   expect(await runOk("python3", ["-c", program, mount.path])).toBe("EDQUOT\nlost stores 0\n");
 });
 
+test("[DIFF-6] a reservation ends when another mount deletes its file", async () => {
+  await using own = await limitedNode();
+  await using mount = await TestMount.mount(own);
+  await using other = await TestMount.mount(own);
+  const freeMib = async () => Number((await runOk("df", ["-B1M", "--output=avail", other.path])).trim().split("\n")[1]);
+  await runOk("fallocate", ["--length", "40M", join(mount.path, "reserved")]);
+  await until(async () => (await freeMib()) < 20, "the reservation to show");
+  await runOk("rm", [join(other.path, "reserved")]);
+  await until(async () => (await freeMib()) > 55, "the reservation to end", 60_000);
+  await runOk("fallocate", ["--length", "50M", join(other.path, "next")]);
+});
+
 test("[NODE-7, QUOTA-1] names and extended attributes count against the limit; renames, changes and deletions still work", async () => {
   await using own = await limitedNode("20M");
   await using filled = await TestMount.mount(own);
