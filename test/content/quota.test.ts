@@ -273,7 +273,7 @@ test("[DIFF-6] a reservation ends when another mount deletes its file", async ()
   await runOk("fallocate", ["--length", "40M", join(mount.path, "reserved")]);
   await until(async () => (await freeMib()) < 20, "the reservation to show");
   await runOk("rm", [join(other.path, "reserved")]);
-  await until(async () => (await freeMib()) > 55, "the reservation to end", 60_000);
+  await until(async () => (await freeMib()) > 55, "the reservation to end");
   await runOk("fallocate", ["--length", "50M", join(other.path, "next")]);
 });
 

@@ -3,15 +3,22 @@ import { discard } from "#common/discard.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 
-/** The pause between checks. Each check of a file that others write costs them a recall. */
-const CHECK_PAUSE_MS = 10_000;
-/** The most requests of one check. The next check continues with the other files. */
-const CHECK_REQUESTS_MAX = 256;
+/** The pause between rounds of checks, and so the first pause of each file. */
+const PAUSE_MIN_MS = 10_000;
+/** A file's pause doubles up to this, so that files which stay cost an idle mount few requests. */
+const PAUSE_MAX_MS = 300_000;
+
+interface ReservedFile {
+  readonly namespace: NamespaceCache;
+  checkAtMs: number;
+  pauseMs: number;
+}
 
 export class ReservedFiles {
-  readonly #files = new Map<Inode, NamespaceCache>();
+  readonly #files = new Map<Inode, ReservedFile>();
   readonly #release: (inode: Inode) => void;
-  #checkAtMs = 0;
+  #roundAtMs = 0;
+  #isChecking = false;
 
   /** `release` ends the whole reservation of a file. */
   constructor(release: (inode: Inode) => void) {
@@ -19,7 +26,7 @@ export class ReservedFiles {
   }
 
   add(namespace: NamespaceCache, inode: Inode): void {
-    this.#files.set(inode, namespace);
+    this.#files.set(inode, { namespace, checkAtMs: 0, pauseMs: PAUSE_MIN_MS });
   }
 
   delete(inode: Inode): void {
@@ -27,30 +34,25 @@ export class ReservedFiles {
   }
 
   namespaceOf(inode: Inode): NamespaceCache | undefined {
-    return this.#files.get(inode);
+    return this.#files.get(inode)?.namespace;
   }
 
-  /** Releases the reservations of deleted files, if a check is due. */
+  /** Checks the files that are due, one at a time, and releases the reservations of deleted ones. */
   async check(nowMs = performance.now()): Promise<void> {
-    if (this.#files.size === 0 || nowMs < this.#checkAtMs) return;
-    this.#checkAtMs = Number.POSITIVE_INFINITY;
-    const isCached = (inode: Inode, namespace: NamespaceCache): boolean => namespace.peek(inode.number) === inode;
-    const doubted = this.#files
-      .entries()
-      .filter(([inode, namespace]) => inode.openCount === 0 && !(isCached(inode, namespace) && namespace.isCurrent(inode)))
-      .take(CHECK_REQUESTS_MAX)
-      .toArray();
-    for (const [inode, namespace] of doubted) {
-      if (!this.#files.delete(inode)) continue;
-      this.#files.set(inode, namespace);
-      try {
-        await namespace.get(inode.number);
-      } catch (error) {
-        discard(error);
-      }
-      // A reserved file is never evicted, and a failed request leaves it cached. The cache drops it when the node has none.
-      if (inode.openCount === 0 && (inode.isFreed || !isCached(inode, namespace))) this.#release(inode);
+    if (this.#isChecking || nowMs < this.#roundAtMs) return;
+    this.#isChecking = true;
+    this.#roundAtMs = nowMs + PAUSE_MIN_MS;
+    for (const [inode, file] of this.#files) {
+      if (nowMs < file.checkAtMs || inode.openCount > 0 || file.namespace.isCurrent(inode)) continue;
+      file.checkAtMs = nowMs + file.pauseMs;
+      file.pauseMs = Math.min(2 * file.pauseMs, PAUSE_MAX_MS);
+      if ((await isDeleted(file.namespace, inode).catch(discard)) === true && inode.openCount === 0) this.#release(inode);
     }
-    this.#checkAtMs = performance.now() + CHECK_PAUSE_MS;
+    this.#isChecking = false;
   }
+}
+
+/** Takes no lease: the file's next writer would have to recall it, and would wait for this mount if it were stopped. */
+async function isDeleted({ shard }: NamespaceCache, { number, type, fileId }: Inode): Promise<boolean> {
+  return (await shard.inode(number, { lease: false, region0MaxBytes: 0 }, { type, parent: 0, fileId })) === null;
 }
