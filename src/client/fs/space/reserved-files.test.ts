@@ -71,12 +71,13 @@ test("a file that stays is checked ever more rarely, without a lease", async () 
   expect(requests.mock.calls.some(([, want]) => want.lease)).toBe(false);
 });
 
-test("a file that this mount has open keeps its reservation", async () => {
+test("a file that this mount has open keeps its reservation, whatever the node responds", async () => {
   await using site = await withReserved("open");
   const file = await site.mount.open("open");
-  await site.other.unlink("open");
-  await site.other.fs.syncAll();
+  spyOn(site.mount.volume.namespace, "isCurrent").mockReturnValue(false);
+  const requests = spyOn(site.mount.volume.namespace.shard, "inode").mockResolvedValue(null);
   await site.checkAt(0);
+  requests.mockRestore();
   expect(site.reservedMib()).toEqual([1]);
   await site.mount.close(file);
 });
