@@ -129,6 +129,15 @@ describe("the checker of names", () => {
     expect(verdicts).toEqual(["ordered", "violation"]);
   });
 
+  test("accepts ESTALE for a directory that this mount has moved, but only if another mount gave it that name during the move", () => {
+    const verdicts = ["2-4", "4-5"].map((times) => {
+      const lines = ["1-3 rename p/r p/z -> ok", `${times} rename p/z q/z -> ok`, "6-7 rename q/z q/w -> ESTALE"];
+      const calls = lines.map(parse).map((call, index) => ({ ...call, mount: index === 0 ? 1 : 0 }));
+      return checkOrder({ tree: TREE, calls, allowsOldPlaces: true }).is;
+    });
+    expect(verdicts).toEqual(["ordered", "violation"]);
+  });
+
   test("[SHARE-17, CRASH-2] accepts ESTALE for a descriptor only if its directory is removed, and its mount has restarted", () => {
     const lines = ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"];
     const judge = (some: string[], restarted: number) => checkOrder({ ...historyOf(some), restarted }).is;

@@ -56,6 +56,8 @@ export class Steps {
   readonly #followsOwnRemoval: boolean;
   /** DIFF-12: before this call has ended, its mount and another have renamed one name at the same time. */
   readonly #followsRenameRace: boolean;
+  /** DIFF-12: the mount whose moves this call's kernel has followed. null: its own rename can have moved a directory that it did not expect. */
+  readonly #followedMount: number | null;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -84,6 +86,8 @@ export class Steps {
       ({ mount }) => (mount === call.mount ? "own" : "others"),
     );
     this.#followsRenameRace = own.some((one) => others.some((other) => overlap(one, other) && shareSource(one, other)));
+    const isSurprised = own.some((one) => others.some((other) => overlap(one, other) && fillsSource(other, one)));
+    this.#followedMount = isSurprised ? null : call.mount;
   }
 
   first(): Step[] {
@@ -142,7 +146,7 @@ export class Steps {
     const { kind, mount, error } = this.#call;
     if (!this.#allowsOldPlaces || (error !== "ESTALE" && error !== "ELOOP")) return false;
     const mayBeLocked = RENAMES.includes(kind) || this.#beside.some((other) => other.mount === mount);
-    return (error === "ELOOP" || mayBeLocked) && view.formerParents(found, mount).length > 0;
+    return (error === "ELOOP" || mayBeLocked) && view.formerParents(found, this.#followedMount).length > 0;
   }
 
   /**
@@ -315,10 +319,18 @@ function overlap(one: Call, other: Call): boolean {
   return one.beginMs <= other.endMs && one.endMs >= other.beginMs;
 }
 
+const lastNames = (places: readonly Place[]): string[] => places.map(({ path }) => namesOf(path).at(-1));
+const sourcesOf = ({ kind, at, to }: Call): string[] => lastNames(kind === "exchange" ? [at, to] : [at]);
+const targetsOf = ({ kind, at, to }: Call): string[] => lastNames(kind === "exchange" ? [at, to] : [to]);
+
 /** Whether two renames can have moved the same entry. */
 function shareSource(one: Call, other: Call): boolean {
-  const sources = ({ kind, at, to }: Call) => (kind === "exchange" ? [at, to] : [at]).map(({ path }) => namesOf(path).at(-1));
-  return sources(one).some((name) => sources(other).includes(name));
+  return sourcesOf(one).some((name) => sourcesOf(other).includes(name));
+}
+
+/** Whether the first rename can have put an entry where the second has taken one from. */
+function fillsSource(first: Call, second: Call): boolean {
+  return targetsOf(first).some((name) => sourcesOf(second).includes(name));
 }
 
 function isFree(tree: Tree, { directory, name }: Entry): boolean {

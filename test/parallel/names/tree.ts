@@ -93,8 +93,8 @@ export class Tree {
     return passed.has(ancestor);
   }
 
-  /** The directories out of which other mounts have moved this one. */
-  formerParents(directory: Inode, mount: number): Inode[] {
+  /** The directories out of which other mounts have moved this one. With null, any mount. */
+  formerParents(directory: Inode, mount: number | null): Inode[] {
     const moves = [...this.#items.keys()].filter((item) => item.startsWith(`${directory} left `)).map((item) => item.split(" "));
     return moves.filter(([, , , mover]) => Number(mover) !== mount).map(([, , parent]) => Number(parent));
   }
