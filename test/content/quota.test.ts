@@ -172,7 +172,7 @@ test("[QUOTA-2] a node that is killed under writers at the limit keeps their ack
   await own.stop();
 });
 
-test("[DIFF-6] fallocate reserves space for the file's own writes only, and truncation releases it", async () => {
+test("[DIFF-6, DIFF-15] fallocate reserves space for the file's own writes only, and truncation releases it", async () => {
   await using own = await limitedNode();
   await using mount = await TestMount.mount(own);
   await using other = await TestMount.mount(own);
@@ -265,7 +265,7 @@ shared.flush(); print("lost stores", stores - int.from_bytes(os.pread(fd, 8, 0),
   expect(await runOk("python3", ["-c", program, mount.path])).toBe("EDQUOT\nlost stores 0\n");
 });
 
-test("[DIFF-6] a reservation ends when another mount deletes its file", async () => {
+test("[DIFF-15] a reservation ends when another mount deletes its file", async () => {
   await using own = await limitedNode();
   await using mount = await TestMount.mount(own);
   await using other = await TestMount.mount(own);
