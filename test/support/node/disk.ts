@@ -138,7 +138,10 @@ export class FailingDisk {
 
   /** The unallocated ranges, which growing and new files will use. */
   async freeRanges(): Promise<DiskRange[]> {
-    const text = await runOk("dumpe2fs", [await this.#loop()]);
+    const loop = await this.#loop();
+    // dumpe2fs reads a bitmap and its checksum at different moments, and fails if a block is allocated in between.
+    await runOk("fsfreeze", ["--freeze", this.path]);
+    const text = await runOk("dumpe2fs", [loop]).finally(() => runOk("fsfreeze", ["--unfreeze", this.path]));
     const blockBytes = Number(/^Block size: +(\d+)$/m.exec(text)?.[1]);
     // The line with the total has the same label, but is not indented.
     const groups = [...text.matchAll(/^ +Free blocks: (.+)$/gm)].flatMap(([, list = ""]) => list.split(", "));
