@@ -56,7 +56,9 @@ async function fill(mount: TestMount, file: string): Promise<void> {
   await until(async () => {
     await expectSameBytes(file, expected);
     return (await untilIdle(mount)).l2?.bytes === CHUNKS * (4 * MIB + PAGE);
-  }, "L2 to have all of the file");
+  }, "L2 to have all of the file").catch(async (cause) => {
+    throw new Error(`L2 did not fill: ${JSON.stringify(await l2Stats(mount))}\n${mount.log()}`, { cause });
+  });
 }
 
 /** Reads the file's start on a new mount. Returns the number of blocks in L2, once the read-ahead has arrived and is written too. */
