@@ -138,6 +138,16 @@ describe("the checker of names", () => {
     expect(verdicts).toEqual(["ordered", "violation"]);
   });
 
+  test("such a race excuses no other directory that this mount has moved", () => {
+    const race = ["1-3 rename p/y p/z -> ok", "2-4 rename p/z q/y -> ok"];
+    const verdicts = ["ok", "ESTALE"].map((result) => {
+      const lines = [...race, "5-6 rename p/r q/z -> ok", `7-8 rename q/z q/w -> ${result}`];
+      const calls = lines.map(parse).map((call, index) => ({ ...call, mount: index === 0 ? 1 : 0 }));
+      return checkOrder({ tree: TREE, calls, allowsOldPlaces: true }).is;
+    });
+    expect(verdicts).toEqual(["ordered", "violation"]);
+  });
+
   test("[SHARE-17, CRASH-2] accepts ESTALE for a descriptor only if its directory is removed, and its mount has restarted", () => {
     const lines = ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"];
     const judge = (some: string[], restarted: number) => checkOrder({ ...historyOf(some), restarted }).is;

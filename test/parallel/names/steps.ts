@@ -56,8 +56,6 @@ export class Steps {
   readonly #followsOwnRemoval: boolean;
   /** DIFF-12: before this call has ended, its mount and another have renamed one name at the same time. */
   readonly #followsRenameRace: boolean;
-  /** DIFF-12: the mount whose moves this call's kernel has followed. null: its own rename can have moved a directory that it did not expect. */
-  readonly #followedMount: number | null;
   /** The other calls that run at some moment of this one. */
   readonly #beside: readonly Call[];
 
@@ -86,8 +84,6 @@ export class Steps {
       ({ mount }) => (mount === call.mount ? "own" : "others"),
     );
     this.#followsRenameRace = own.some((one) => others.some((other) => overlap(one, other) && shareSource(one, other)));
-    const isSurprised = own.some((one) => others.some((other) => overlap(one, other) && fillsSource(other, one)));
-    this.#followedMount = isSurprised ? null : call.mount;
   }
 
   first(): Step[] {
@@ -146,7 +142,7 @@ export class Steps {
     const { kind, mount, error } = this.#call;
     if (!this.#allowsOldPlaces || (error !== "ESTALE" && error !== "ELOOP")) return false;
     const mayBeLocked = RENAMES.includes(kind) || this.#beside.some((other) => other.mount === mount);
-    return (error === "ELOOP" || mayBeLocked) && view.formerParents(found, this.#followedMount).length > 0;
+    return (error === "ELOOP" || mayBeLocked) && (view.formerParents(found, mount).length > 0 || view.wasMovedUnseen(found, mount));
   }
 
   /**
@@ -293,7 +289,18 @@ export class Steps {
       const moved = view.entry(source.directory, source.name);
       return kind !== "noreplace" && moved !== undefined && moved === view.entry(target.directory, target.name);
     };
-    return [facts(`same ${key}`, [isSameInode]), ...this.#changes(key, (tree) => renamed(tree, this.#call, source, target))];
+    return [facts(`same ${key}`, [isSameInode]), ...this.#changes(key, (tree) => this.#renamed(tree, source, target))];
+  }
+
+  /** DIFF-12: if another mount gives a directory one of this call's names meanwhile, the call moves it without its kernel knowing. */
+  #renamed(tree: Tree, source: Entry, target: Entry): Edit | false {
+    const { kind, mount } = this.#call;
+    const edit = renamed(tree, this.#call, source, target);
+    if (edit === false || source.directory === target.directory) return edit;
+    const others = this.#beside.filter((other) => other.mount !== mount && RENAMES.includes(other.kind) && other.error === undefined);
+    for (const { directory, name } of kind === "exchange" ? [source, target] : [source])
+      if (others.flatMap(targetsOf).includes(name)) edit.noteUnseenMove(tree.entry(directory, name), mount);
+    return edit;
   }
 
   #refusesRename(moved: Inode, source: Entry, target: Entry): Step[] {
@@ -326,11 +333,6 @@ const targetsOf = ({ kind, at, to }: Call): string[] => lastNames(kind === "exch
 /** Whether two renames can have moved the same entry. */
 function shareSource(one: Call, other: Call): boolean {
   return sourcesOf(one).some((name) => sourcesOf(other).includes(name));
-}
-
-/** Whether the first rename can have put an entry where the second has taken one from. */
-function fillsSource(first: Call, second: Call): boolean {
-  return targetsOf(first).some((name) => sourcesOf(second).includes(name));
 }
 
 function isFree(tree: Tree, { directory, name }: Entry): boolean {

@@ -93,10 +93,15 @@ export class Tree {
     return passed.has(ancestor);
   }
 
-  /** The directories out of which other mounts have moved this one. With null, any mount. */
-  formerParents(directory: Inode, mount: number | null): Inode[] {
+  /** The directories out of which other mounts have moved this one. */
+  formerParents(directory: Inode, mount: number): Inode[] {
     const moves = [...this.#items.keys()].filter((item) => item.startsWith(`${directory} left `)).map((item) => item.split(" "));
     return moves.filter(([, , , mover]) => Number(mover) !== mount).map(([, , parent]) => Number(parent));
+  }
+
+  /** See Edit.noteUnseenMove. */
+  wasMovedUnseen(directory: Inode, mount: number): boolean {
+    return this.#items.has(`${directory} unseen ${mount} parent`);
   }
 
   /** Like isWithin, for a mount whose kernel can have missed any move of another mount. */
@@ -147,6 +152,11 @@ export class Edit {
   noteMove(inode: Inode, from: Inode, to: Inode, mount: number): this {
     if (isDirectory(inode) && from !== to) this.writes.set(`${inode} left ${from} ${mount} parent`, 1);
     return this;
+  }
+
+  /** Records that the mount's own kernel may have missed such a move. */
+  noteUnseenMove(inode: Inode, mount: number): void {
+    if (isDirectory(inode)) this.writes.set(`${inode} unseen ${mount} parent`, 1);
   }
 
   #put(directory: Inode, name: string, inode: Inode | undefined): this {
