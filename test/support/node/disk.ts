@@ -139,6 +139,9 @@ export class FailingDisk {
   /** The unallocated ranges, which growing and new files will use. */
   async freeRanges(): Promise<DiskRange[]> {
     const loop = await this.#loop();
+    // A signal skips `finally`, and nothing can kill a process that writes to a frozen disk.
+    const thaw = () => void Bun.spawnSync(["fsfreeze", "--unfreeze", this.path]);
+    onCleanUp({ end: thaw, endNow: thaw });
     // dumpe2fs reads a bitmap and its checksum at different moments, and fails if a block is allocated in between.
     await runOk("fsfreeze", ["--freeze", this.path]);
     const text = await runOk("dumpe2fs", [loop]).finally(() => runOk("fsfreeze", ["--unfreeze", this.path]));
