@@ -3,7 +3,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { logIn, USER } from "../containers/login.ts";
 import { cleanUp, TestNode } from "../support/harness.ts";
-import { withoutProgress } from "../support/progress.ts";
 
 let node: TestNode;
 beforeAll(async () => {
@@ -16,8 +15,7 @@ const RUN = "kiseki run data --data-addr $NODE --tenant acme";
 const job = (script: string, options = ""): string => `${RUN} ${options} -- bash -ec '${script}'`;
 
 async function session(script: string, prepare = "") {
-  const result = await logIn(node, script, { prepare, timeoutMs: 240_000 });
-  return { ...result, stderr: withoutProgress(result.stderr) };
+  return await logIn(node, script, { prepare, timeoutMs: 240_000 });
 }
 
 test("[JOB-1, JOB-2] after a logout, a live upgrade and a crash, no signal to the whole job ends the mount", async () => {

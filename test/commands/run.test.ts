@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
-import { kiseki as kisekiWithProgress, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
+import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import {
   cleanEnvironment,
@@ -32,11 +32,6 @@ beforeAll(async () => {
   options = [...(await mountArguments(node)), "--log-file", join(tempDirectory("run-log-"), "log")];
 });
 afterAll(cleanUp);
-
-const kiseki: typeof kisekiWithProgress = async (...args) => {
-  const result = await kisekiWithProgress(...args);
-  return { ...result, stderr: withoutProgress(result.stderr) };
-};
 
 const stored = (name: string): Promise<string> => runOk("cat", [join(observer.path, name)]);
 

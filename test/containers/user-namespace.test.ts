@@ -1,7 +1,6 @@
 /** Mounts in an unprivileged user namespace, where the machine's root shows as user 65534. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, TestNode } from "../support/harness.ts";
-import { withoutProgress } from "../support/progress.ts";
 import { logIn, recipe, USER } from "./login.ts";
 
 let node: TestNode;
@@ -18,7 +17,7 @@ test("[CONTAINER-1] the recipe works with the user's default directories, and ne
   // Root's own default directories are in the way.
   const prepare = "mkdir -m 700 /tmp/kiseki-cache /run/kiseki; mount --bind /dev/null /usr/bin/fusermount3";
   const result = await logIn(node, script, { prepare });
-  expect({ ...result, stderr: withoutProgress(result.stderr) }).toEqual({
+  expect(result).toEqual({
     status: 0,
     stderr: "",
     stdout: `/tmp/kiseki-${USER}\n/tmp/kiseki-cache\n/tmp/kiseki-cache-${USER}\nresult\n/home/user/data: flushed and unmounted\nhome-user-data.log\n`,
@@ -57,7 +56,7 @@ test("[CONTAINER-1] when the owner of its parent replaces cache_dir, no content 
 END
     unshare -Urm bash -e job.sh`;
   const result = await logIn(node, script, { prepare: replace });
-  expect({ ...result, stderr: withoutProgress(result.stderr) }).toEqual({ status: 0, stderr: "", stdout: "1\n0\n0\n" });
+  expect(result).toEqual({ status: 0, stderr: "", stdout: "1\n0\n0\n" });
 });
 
 test("[CONTAINER-5] a user without an entry in passwd gets the message of fusermount3, in one line", async () => {

@@ -10,7 +10,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { auditLogOf } from "../support/node/modified-client.ts";
 import { Locker } from "../support/posix/locker.ts";
-import { withoutProgress } from "../support/progress.ts";
 import { GrantMount, grantArguments, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
 afterAll(cleanUp);
@@ -42,10 +41,9 @@ async function agedGrant(): Promise<string> {
   return file;
 }
 
-/** A refused mount waits 2.5 s for new credentials, so the flush may take long enough for a line of progress. */
 async function expectCleanUnmount({ path }: GrantMount): Promise<void> {
   const { status, stderr } = await kiseki(["umount", path]);
-  expect([status, withoutProgress(stderr)]).toEqual([0, ""]);
+  expect([status, stderr]).toEqual([0, ""]);
 }
 
 /** Closes files until that fails, and prints their number. */

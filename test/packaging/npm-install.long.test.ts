@@ -3,7 +3,6 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, lstatSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, FORGET_MOUNTS, run, runOk, tempDirectory } from "../support/harness.ts";
-import { withoutProgress } from "../support/progress.ts";
 
 const TIMEOUT_MS = 600_000;
 setDefaultTimeout(TIMEOUT_MS);
@@ -55,7 +54,7 @@ async function expectWorking(prefix: string): Promise<void> {
   const env = { PATH: `${prefix}/bin:/usr/sbin:/usr/bin:/sbin:/bin` };
   const options = { cwd: tempDirectory("npm-use-"), env, timeoutMs: TIMEOUT_MS };
   const result = await run("unshare", [...namespaces, "bash", "-ec", SERVE_AND_MOUNT, "bash", prefix], options);
-  expect({ ...result, stderr: withoutProgress(result.stderr) }).toEqual({
+  expect(result).toEqual({
     status: 0,
     stdout: "read back\n",
     stderr: "",

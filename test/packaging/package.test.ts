@@ -9,6 +9,7 @@ import { VERSION } from "#common/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, FORGET_MOUNTS, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
+import { withoutProgress } from "../support/progress.ts";
 
 afterAll(cleanUp);
 
@@ -167,7 +168,7 @@ test("the .deb installs, runs a node as its user and mounts from fstab; an upgra
   mkdirSync(root);
   const result = await run("unshare", [...namespaces, "bash", "-c", ON_THE_OVERLAY, script, root, join(PACKAGES, deb)], LONG_TIMEOUT);
   expect(result.stderr).toBe("");
-  expect(result.stdout.split("\n")).toEqual([
+  expect(withoutProgress(result.stdout).split("\n")).toEqual([
     "9",
     "by fstab",
     "another process has the mount",

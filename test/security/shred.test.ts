@@ -4,7 +4,6 @@ import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, declareFault, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { withoutProgress } from "../support/progress.ts";
 
 afterAll(cleanUp);
 // To a mount, the shredding of its tenant is a fault.
@@ -106,7 +105,7 @@ test("kiseki umount reports that nothing could be flushed, and unmounts", async 
   const { status, stdout, stderr } = await run(KISEKI, ["umount", mount.path]);
   expect(status).toBe(0);
   expect(stdout).toBe(`${mount.path}: unmounted\n`);
-  expect(withoutProgress(stderr)).toBe(`kiseki: ${mount.path}: the tenant was shredded; unflushed data is lost\n`);
+  expect(stderr).toBe(`kiseki: ${mount.path}: the tenant was shredded; unflushed data is lost\n`);
   await ended(mount);
 });
 

@@ -7,6 +7,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { cleanUp } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
+import { withoutProgress } from "../support/progress.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { CONF, CONNECTION, SlurmCluster } from "./cluster.ts";
 import { Job, QUIET } from "./sleeping-job.ts";
@@ -75,7 +76,7 @@ test("[JOB-8, KEPT-1, KEPT-4] jobs of two users read one encrypted pool, whateve
   const byProlog = await mounted.task(`touch $KISEKI_RESULTS/results/new; XDG_RUNTIME_DIR=$KISEKI_CACHE_DIR.run; export XDG_RUNTIME_DIR
     ${read("$KISEKI_MOUNTPOINT")}`);
   const served = { pool: { encrypted: false }, datasets: [{ keptPool: pools[0] }], transport: { tlsBytes: 0 } };
-  expect([...steps, byProlog].map((stats) => JSON.parse(stats))).toMatchObject([served, served, served]);
+  expect([...steps, byProlog].map((stats) => JSON.parse(withoutProgress(stats)))).toMatchObject([served, served, served]);
 
   const pieceOfFile = `open("/run/tree/small/chunked", "rb").read(64)`;
   expect(

@@ -1,6 +1,7 @@
 /** Runs commands without blocking the test process. A call into a hung mount sleeps until its server replies. */
 import { DEADLINE_MS } from "./deadline.ts";
 import { expiredWaitsVariable } from "./mount/expired-waits.ts";
+import { withoutProgress } from "./progress.ts";
 import { warningsVariable } from "./warnings/warnings.ts";
 
 export interface RunOptions {
@@ -15,6 +16,7 @@ export interface RunResult {
   /** 128 plus the signal's number when a signal ended it, as a shell counts. */
   status: number;
   stdout: string;
+  /** Without kiseki's lines of progress, because the machine's speed decides whether it prints them. */
   stderr: string;
 }
 
@@ -53,7 +55,7 @@ export async function run(command: string, args: readonly string[] = [], options
     throw new Error(`${command} ${args.join(" ")}: not done after ${timeoutMs} ms`);
   }
   const [status, stdout, stderr] = result;
-  return { status, stdout, stderr };
+  return { status, stdout, stderr: withoutProgress(stderr) };
 }
 
 /** As run(), but the command must succeed. Returns standard output. @throws Error with the command's messages. */
