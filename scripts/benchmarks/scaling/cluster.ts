@@ -19,6 +19,7 @@ const PHASES = [
   { name: "create 4 KiB, 16 threads", what: "create", threads: 16 },
   { name: "create empty, 16 threads", what: "empty", threads: 16 },
   { name: "append 512 B + fdatasync", what: "append", threads: 1 },
+  { name: "append 512 B + fdatasync, 32 threads", what: "append", threads: 32 },
   { name: "overwrite 512 B + fdatasync", what: "overwrite", threads: 1 },
   { name: "stat, nothing cached", what: "stat", threads: 1 },
 ] as const;
