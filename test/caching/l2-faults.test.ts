@@ -12,6 +12,7 @@ import {
   chunkFiles,
   expectSameBytes,
   filesBelow,
+  fillL2,
   l2Stats,
   logLines,
   MIB,
@@ -51,14 +52,8 @@ async function filledMount(cacheDir?: string, args: string[] = []): Promise<{ mo
   return { mount, file };
 }
 
-/** Reads the file until all of it is in L2, which skips blocks that arrive too fast. */
-async function fill(mount: TestMount, file: string): Promise<void> {
-  await until(async () => {
-    await expectSameBytes(file, expected);
-    return (await untilIdle(mount)).l2?.bytes === CHUNKS * (4 * MIB + PAGE);
-  }, "L2 to have all of the file").catch(async (cause) => {
-    throw new Error(`L2 did not fill: ${JSON.stringify(await l2Stats(mount))}\n${mount.log()}`, { cause });
-  });
+function fill(mount: TestMount, file: string): Promise<void> {
+  return fillL2(mount, file, expected, CHUNKS * (4 * MIB + PAGE));
 }
 
 /** Reads the file's start on a new mount. Returns the number of blocks in L2, once the read-ahead has arrived and is written too. */

@@ -1,14 +1,15 @@
 /** Reads are served from L1, then L2, then the node. cache-modes.test.ts covers the cache modes. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { cacheStats, expectSameBytes, filesBelow, MIB, storeFile, untilIdle, untilStats } from "../support/mount/l2.ts";
+import { cacheStats, expectSameBytes, filesBelow, fillL2, MIB, storeFile, untilStats } from "../support/mount/l2.ts";
 
 afterAll(cleanUp);
 
 const FILE_MIB = 24;
 const BLOCKS = FILE_MIB * 16;
+/** Each chunk has a page for its trailer. */
+const FILE_L2_BYTES = (FILE_MIB / 4) * (4 * MIB + 4096);
 
 let node: TestNode;
 let expected: string;
@@ -21,19 +22,16 @@ beforeAll(async () => {
 test("reads try memory, then the disk, then the node", async () => {
   await using mount = await TestMount.mount(node, { args: ["--cache-l1-max", "16M"] });
   const file = join(mount.path, "one");
-  // L2 skips blocks that arrive faster than it can write them.
-  await until(async () => {
-    await expectSameBytes(file, expected);
-    return (await untilIdle(mount)).l2?.insertions === BLOCKS;
-  }, "L2 to have all of the file");
+  await fillL2(mount, file, expected, FILE_L2_BYTES);
   const before = await cacheStats(mount);
+  expect(before.l2?.insertions).toBe(BLOCKS);
   await expectSameBytes(file, expected);
   const after = await cacheStats(mount);
   expect(after.reads.misses).toBe(before.reads.misses);
   expect(after.reads.l2Hits).toBeGreaterThan(before.reads.l2Hits);
   expect(after.l1.bytes).toBeLessThanOrEqual(16 * MIB);
   // The whole file is in L2 now.
-  expect(after.l2?.bytes).toBe((FILE_MIB / 4) * (4 * MIB + 4096));
+  expect(after.l2?.bytes).toBe(FILE_L2_BYTES);
 });
 
 test("bypass reads ahead but caches nothing, and writes nothing to cache_dir", async () => {

@@ -6,7 +6,7 @@ import { ControlClient } from "#client/control/client.ts";
 import type { CacheStats } from "#client/control/stats.ts";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki } from "../cli.ts";
-import { DEADLINE_MS } from "../deadline.ts";
+import { DEADLINE_MS, until } from "../deadline.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";
@@ -103,6 +103,33 @@ async function dropPages(file: string): Promise<void> {
 export async function expectSameBytes(file: string, expected: string): Promise<void> {
   await dropPages(file);
   await runOk("cmp", [file, expected]);
+}
+
+/**
+ * Reads a file that exceeds L1 until L2 has `l2Bytes`, and L1 nothing. That takes several passes, because L2 skips blocks that arrive too
+ * fast.
+ */
+export async function fillL2(mount: TestMount, file: string, expected: string, l2Bytes: number): Promise<void> {
+  await until(async () => {
+    await expectSameBytes(file, expected);
+    const { l1, l2 } = await untilIdle(mount);
+    if (l1.entries === 0) return l2?.bytes === l2Bytes;
+    await restartPasses(file);
+    return false;
+  }, "L2 to have all of the file").catch(async (cause) => {
+    throw new Error(`L2 did not fill: ${JSON.stringify({ ...(await cacheStats(mount)), latency: null })}\n${mount.log()}`, { cause });
+  });
+}
+
+/**
+ * If the kernel requests a range twice, as after it has reclaimed read-ahead, the mount takes that for the start of a pass, and of all later
+ * ones. The first blocks there are no stream, so they stay in L1, and L2 gets only misses. Requesting the file's start twice undoes that.
+ */
+async function restartPasses(file: string): Promise<void> {
+  for (let i = 0; i < 2; i++) {
+    await dropPages(file);
+    await runOk("dd", [`if=${file}`, "of=/dev/null", "bs=1M", "count=1", "status=none"]);
+  }
 }
 
 /** The log lines that contain this text. */
