@@ -18,9 +18,7 @@ afterAll(cleanUp);
 
 const TREE =
   "mkdir -p a/b; seq 100000 > a/numbers; head -c 9000000 /dev/urandom > a/b/bytes; ln -s a link; echo small > small; chmod 640 small";
-/** A command that takes 5 s reports its progress. */
-const ONLY_PROGRESS = /^(kiseki: (backup|import): \d+ of \d+ chunks, .*\n)*$/;
-const succeeded = () => ({ status: 0, stderr: expect.stringMatching(ONLY_PROGRESS) });
+const SUCCEEDED = { status: 0, stderr: "" };
 const sums = (path: string): Promise<string> =>
   runOk("bash", ["-c", "find . -type f -print0 | sort -z | xargs -0 cksum; find . -printf '%P %m %y %l\\n' | sort"], { cwd: path });
 
@@ -92,7 +90,7 @@ test("[BACKUP-4] files, names and limits are imported and replicated, and a kill
     await killed.exited;
   }
   const done = await kiseki(importing(single.dataDir));
-  expect(done).toMatchObject(succeeded());
+  expect(done).toMatchObject(SUCCEEDED);
   expect(done.stdout).toContain("2 tenants, 3 namespaces");
 
   // Simulates an import that was killed after registering one tenant in etcd. No node starts with half of the tenants, and the next import
@@ -106,7 +104,7 @@ test("[BACKUP-4] files, names and limits are imported and replicated, and a kill
     status: 1,
     stderr: expect.stringContaining("import into a cluster has not finished"),
   });
-  expect(await kiseki(importing(single.dataDir))).toMatchObject(succeeded());
+  expect(await kiseki(importing(single.dataDir))).toMatchObject(SUCCEEDED);
   expect(await kiseki(importing(single.dataDir))).toMatchObject({ status: 1, stderr: expect.stringContaining("was imported already") });
   expect(await kiseki(importing(copy, file, "z"))).toMatchObject({
     status: 1,
@@ -143,7 +141,7 @@ test("[BACKUP-4] files, names and limits are imported and replicated, and a kill
   await writer.txn([], [{ put: etcdKey("file/pki/ca.key"), value: "another" }]);
   writer.close();
   const made = await kiseki(["backup", "--cluster", file, "--data-dir", a.dataDir, "--to", backup]);
-  expect(made).toMatchObject(succeeded());
+  expect(made).toMatchObject(SUCCEEDED);
   await runOk("touch", [join(directory, "stop")]);
   await changing;
   await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
@@ -195,7 +193,7 @@ longTest(
     };
     const begin = async (dataDir: string, file: string) => {
       const args = ["cluster", "import", "--cluster", file, "--node-id", "a", "--data-dir", dataDir, "--s3-endpoint", endpoint];
-      expect(await kiseki(args, { env, timeoutMs: 120_000 })).toMatchObject(succeeded());
+      expect(await kiseki(args, { env, timeoutMs: 120_000 })).toMatchObject(SUCCEEDED);
       rmSync(join(dataDir, "tenants/t/chunks"), { recursive: true });
       const node = await TestNode.start({ dataDir, env, args: ["--cluster", file, "--node-id", "a", "--s3-endpoint", endpoint] });
       const mount = await TestMount.mount({ addr: node.addr, credentials: async () => credentials });
