@@ -140,7 +140,7 @@ export class FailingDisk {
   async freeRanges(): Promise<DiskRange[]> {
     const loop = await this.#loop();
     // A signal skips `finally`, and nothing can kill a process that writes to a frozen disk.
-    const thaw = () => void Bun.spawnSync(["fsfreeze", "--unfreeze", this.path]);
+    const thaw = () => void (isMounted(this.path) && Bun.spawnSync(["fsfreeze", "--unfreeze", this.path]));
     onCleanUp({ end: thaw, endNow: thaw });
     // dumpe2fs reads a bitmap and its checksum at different moments, and fails if a block is allocated in between.
     await runOk("fsfreeze", ["--freeze", this.path]);
