@@ -179,6 +179,20 @@ test("[REVOKE-3, REVOKE-1] during a rolling upgrade every node gets each revocat
   await site.kill();
 });
 
+test("[REVOKE-1] a node that reads its list in the middle of an append shares no part of a serial number", async () => {
+  const site = await Site.create(["--lease", "10s"]);
+  const [a, b] = await Promise.all([site.start("a"), site.start("b")]);
+  const credentials = await a.credentials("t");
+  const [first, second] = [await issueGrantFile(a, credentials), await issueGrantFile(a, credentials)];
+  appendFileSync(join(pkiOf(a), "revoked"), `${first.serial} t\n${second.serial.slice(0, 10)}`);
+  await untilRevoked([a, b], [first]);
+  // Some editors save a file without its last newline.
+  appendFileSync(join(pkiOf(a), "revoked"), second.serial.slice(10));
+  await untilRevoked([a, b], [second]);
+  for (const node of [a, b]) expect([...readRevoked(pkiOf(node)).keys()]).toEqual([first.serial, second.serial]);
+  await site.kill();
+});
+
 test("[REVOKE-1] a node revokes the certificates that another has just issued", async () => {
   const site = await Site.create(["--lease", "10s"]);
   const [a, b] = await Promise.all([site.start("a"), site.start("b")]);

@@ -16,6 +16,8 @@ import { cutoffEntry, parseCutoff } from "./cutoff.ts";
 const UNTIL = / until=(\d+);\s*$/;
 /** The start of a line that kiseki has written. Most lines need no other check. */
 const PLAIN = /^[0-9a-f]{2,40} /;
+/** A part of a serial number as kiseki creates them, with 32 digits of which the first is 4 to 7 (certificates.ts). */
+const SERIAL_START = /^[4-7][0-9a-f]{0,30}$/;
 const HORIZON = /^# grants-expired=(\d+);\s*$/;
 
 /** Lines by their names. */
@@ -71,7 +73,10 @@ function firstWord(line: string): string {
 export function parseRevocations(text: string, firstLine = 1): ParsedRevocations {
   const lines = new Map<string, string>();
   let malformed: string | null = null;
-  for (const [index, line] of text.split("\n").entries()) {
+  const rows = text.split("\n");
+  // A read can see a part of an append, and a cluster would keep it for good. Any other last line counts: an editor may omit its newline.
+  if (SERIAL_START.test(rows.at(-1) ?? "")) rows.pop();
+  for (const [index, line] of rows.entries()) {
     if (PLAIN.test(line)) {
       lines.set(line.slice(0, line.indexOf(" ")), line.trim());
       continue;

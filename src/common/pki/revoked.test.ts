@@ -2,6 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { revocationLine, textOfLines } from "./revocation-lines.ts";
 import { appendRevoked, RevokedList, readRevoked } from "./revoked.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-revoked-"));
@@ -45,6 +46,24 @@ test("a running node follows appended lines, an unfinished line, and an edit in 
   expect(after(() => appendFileSync(path, "05\n"))).toContain("ee05");
   after(() => appendFileSync(path, "mistake\n"));
   expect(list.problem).toContain("line 5:");
+});
+
+test("wherever a read meets an append, it finds each whole serial number and no other", () => {
+  const serials = ["4d8e9b67", "5a6b7c8d", "64298e01", "7f00c1d2"].map((start) => start.repeat(4));
+  const text = textOfLines(serials.map((serial) => revocationLine(serial, "t", 1_000_000)));
+  writeFileSync(path, "");
+  const list = new RevokedList(directory, true);
+  for (let length = 1; length <= text.length; length++) {
+    appendFileSync(path, text[length - 1]);
+    list.refresh();
+    const whole = serials.filter((serial) => text.slice(0, length).includes(serial));
+    expect([[...list.lines.keys()], [...readRevoked(directory).keys()], list.problem]).toEqual([whole, whole, null]);
+  }
+});
+
+test.each(["4a41\n", "4a41\r\n", "4a41 acme", "serial=4A41", "aa01"])("the last line %j is a revocation, although it is short", (text) => {
+  writeFileSync(path, text);
+  expect([...readRevoked(directory).keys()]).toEqual([text === "aa01" ? "aa01" : "4a41"]);
 });
 
 test("in a cluster, a line that is deleted from the file stays in force and returns", () => {
