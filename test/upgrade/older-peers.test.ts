@@ -16,6 +16,7 @@ const json = async (...args: string[]) => JSON.parse(await kiseki(...args, "--js
 const LONG_RELEASES = [
   ["b296cb5", "0.7.0"],
   ["33b4492", "0.8.0"],
+  ["b89ec4c", "0.9.0"],
 ] as const;
 
 describe.each([
@@ -25,7 +26,7 @@ describe.each([
   ["570f43d", "0.5.0"],
   ["0790f0e", "0.6.0"],
   ...(IS_LONG ? LONG_RELEASES : []),
-  ["b89ec4c", "0.9.0"],
+  ["6b1f529", "0.10.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -104,6 +105,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["b296cb5", "status"],
     ["33b4492", "status"],
     ["b89ec4c", "status"],
+    ["6b1f529", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

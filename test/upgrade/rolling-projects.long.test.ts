@@ -24,6 +24,7 @@ for (const [version, release, transport] of [
   ["0.4.0", "01afa83", "tcp"],
   ["0.8.0", "33b4492", "tcp"],
   ["0.9.0", "b89ec4c", "tcp"],
+  ["0.10.0", "6b1f529", "tcp"],
 ] as const) {
   test(`a job continues through a rolling upgrade from ${version} and a rollback, and its bytes then spread (${transport})`, async () => {
     const old = await releaseBinary(release);

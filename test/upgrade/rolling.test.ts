@@ -27,9 +27,10 @@ const LONG_RELEASES = [
   ["0.6.0", "0790f0e"],
   ["0.7.0", "b296cb5"],
   ["0.8.0", "33b4492"],
+  ["0.9.0", "b89ec4c"],
 ] as const;
 
-test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.9.0", "b89ec4c"]] as const)(
+test.each([...(IS_LONG ? LONG_RELEASES : []), ["0.10.0", "6b1f529"]] as const)(
   "a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced",
   async (version, release) => {
     const old = await releaseBinary(release);
