@@ -44,7 +44,7 @@ class Reader {
     request.writeBigInt64LE(BigInt(position), aiocb.aio_offset);
     request.writeInt32LE(SIGEV_NONE, aiocb["aio_sigevent.sigev_notify"]);
     if (this.#aio.aio_read(request) < 0) return -errno();
-    for (let waitedMs = 0; this.isBusy; ) {
+    for (let waitedMs = 0; this.isBusy;) {
       if (waitedMs >= timeoutMs) return -ETIMEDOUT;
       const startedMs = performance.now();
       this.#aio.aio_suspend(this.#list, 1, this.#step);

@@ -46,7 +46,7 @@ test.skipIf(!mounted)(
         delta: makeDelta(++lastId, { puts: [{ key: regionKey(5, 0), link: 0, chunks, value: new Uint8Array(10) }], durable: true }),
       });
 
-      for (let code = "ok"; code === "ok"; ) code = await codeOf(commit(lastId % 3 === 0));
+      for (let code = "ok"; code === "ok";) code = await codeOf(commit(lastId % 3 === 0));
       for (const durable of [false, true]) expect(await codeOf(commit(durable))).toBe("no_space");
       // Records leave a margin, which another process takes.
       Bun.spawnSync(["sh", "-c", "cat /dev/zero > filler"], { cwd: directory });

@@ -21,7 +21,7 @@ test("[CLUSTER-2] a drain leaves each lock with its holder, and a waiter gets it
 
   const drained = cluster.command("drain", owner);
   // The other mount asks throughout the failover, and once after it.
-  for (let isOver = false; !isOver; ) {
+  for (let isOver = false; !isOver;) {
     isOver = Bun.peek.status(drained) !== "pending";
     expect(await prober.all("flock f ex", "range f ex 5 1")).toEqual(["EAGAIN", "EAGAIN"]);
   }

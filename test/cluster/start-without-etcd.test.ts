@@ -41,7 +41,7 @@ test("[CLUSTER-12] a node starts whichever request is executed without a respons
   });
   let next = 0;
   const startNodes = async (): Promise<void> => {
-    for (let hasMetOutage = true; hasMetOutage; ) {
+    for (let hasMetOutage = true; hasMetOutage;) {
       const request = next++;
       const [cluster, endpoint] = [`c${request}`, `${etcd.url}/${request}`];
       const file = { ...template, cluster, ca: await makeCa(cluster), chunks: tempDirectory("chunks-"), etcd: { endpoints: [endpoint] } };

@@ -204,7 +204,7 @@ test("[CRASH-2] a staged file that is open by passthrough stays readable, and ca
   const said = reader.stdout.getReader();
   let text = "";
   const readThrough = async (line: string): Promise<void> => {
-    for (let end = false; !end && !text.includes(line); ) {
+    for (let end = false; !end && !text.includes(line);) {
       const { value, done } = await said.read();
       text += Buffer.from(value ?? []).toString();
       end = done;

@@ -10,7 +10,7 @@ const STOP_MAX_MS = 400;
 export async function throttle(pid: number, share: number, isOver: AbortSignal): Promise<void> {
   const usedMs = (): number => Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, "utf8"), 10) / 1e6;
   let paidUntilMs = performance.now();
-  for (let beforeMs = usedMs(); !isOver.aborted; ) {
+  for (let beforeMs = usedMs(); !isOver.aborted;) {
     paidUntilMs = Math.max(paidUntilMs, performance.now() - RUN_MS / share);
     await Bun.sleep(RUN_MS);
     const afterMs = usedMs();

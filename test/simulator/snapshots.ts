@@ -37,7 +37,7 @@ interface Taken extends Snapshot {
 async function digestOf(client: NodeClient, ns: string): Promise<string> {
   const hash = new Bun.CryptoHasher("sha256");
   const none = new Uint8Array();
-  for (let from: Uint8Array = none, more = true; more; ) {
+  for (let from: Uint8Array = none, more = true; more;) {
     const { response } = await client.call("range", { ns, from, to: none, limit: RESPONSE_RECORDS_MAX });
     const inos = response.records.filter(({ key }) => isAttrKey(key)).map(({ key }) => inodeOfKey(key));
     const inodes = await Promise.all(inos.map((ino) => client.call("inode", { ns, ino, want: { lease: false, region0MaxBytes: 0 } })));

@@ -196,7 +196,7 @@ test(
   async () => {
     try {
       for (let round = 0; round < ROUNDS; round++) {
-        for (const left = Object.keys(STEPS); left.length > 0; ) {
+        for (const left = Object.keys(STEPS); left.length > 0;) {
           const [step = ""] = left.splice(chance.below(left.length), 1);
           history.push(step);
           await STEPS[step]?.();

@@ -28,7 +28,7 @@ export async function connectWithin(node: NodeClient, timeoutMs: number, log: Pi
   stop?.addEventListener("abort", giveUp);
   let isFailingOver = false;
   try {
-    for (let attemptMs = CONNECT_TIMEOUT_MS; ; ) {
+    for (let attemptMs = CONNECT_TIMEOUT_MS; ;) {
       const beginMs = performance.now();
       try {
         return await node.connect(Math.min(attemptMs, Math.max(CONNECT_REST_MS, Math.ceil(deadlineMs - beginMs))));
@@ -68,7 +68,7 @@ export async function connectIfPossible(node: NodeClient, log: Logger): Promise<
  * credentials, and returns whether the client has others now.
  */
 export async function connectAgain(node: NodeClient, log: Logger, renew: () => Promise<boolean>): Promise<Hello> {
-  for (const deadline = performance.now() + CONNECT_AGAIN_MS; ; ) {
+  for (const deadline = performance.now() + CONNECT_AGAIN_MS; ;) {
     try {
       return await node.connect();
     } catch (error) {

@@ -59,7 +59,7 @@ export class ChunkOpener {
 
   /** Consumes the next bytes, and keeps no reference to them. finish() reports any failure. */
   write(bytes: Uint8Array): void {
-    for (let at = 0; at < bytes.length && this.#failure === null; ) {
+    for (let at = 0; at < bytes.length && this.#failure === null;) {
       const decipher = this.#decipher ?? this.#startBlock();
       if (decipher === null) return;
       if (this.#cipherLeft > 0) {

@@ -189,7 +189,7 @@ function openChain(keys: NamespaceKeys, recordKey: Uint8Array, link: number, fil
   const key = epochKeys.key(inodeOfKey(recordKey));
   const pieces: Uint8Array[] = [];
   try {
-    for (let at = CHAIN_HEADER_BYTES; at < sealed.length; ) {
+    for (let at = CHAIN_HEADER_BYTES; at < sealed.length;) {
       const available = sealed.length - at - PIECE_OVERHEAD_BYTES;
       if (available < 0 || readU32(sealed, at) > available) throw new IntegrityError("an encrypted record is truncated");
       const end = at + PIECE_OVERHEAD_BYTES + readU32(sealed, at);

@@ -135,7 +135,7 @@ export class SupervisorProcess {
     await first;
     if (!this.#lock()) return ExitStatus.failure;
     let exitCode: number | null = null;
-    for (let failures = 0; !this.#isOver; ) {
+    for (let failures = 0; !this.#isOver;) {
       this.#blocked = [...new Set([...this.#blocked, this.#pid])].filter(isBlockedZombie);
       if (failures === FAILURES_MAX) return await this.#giveUp(exitCode);
       if (failures > 1) await Bun.sleep(backoffMs(RESTART, failures - 2));

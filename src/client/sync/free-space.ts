@@ -84,7 +84,7 @@ async function* lastAttempts(run: Run, tree: Tree, hasDeleted: boolean): AsyncGe
 async function gainsSpace(run: Run, tree: Tree): Promise<boolean> {
   const [startMs, delayMs, before] = [performance.now(), await tree.freeingDelayMs(), await tree.freeBytes()];
   let most = before;
-  for (let endMs = startMs + delayMs; performance.now() < Math.min(endMs, startMs + WAIT_MAX_MS); ) {
+  for (let endMs = startMs + delayMs; performance.now() < Math.min(endMs, startMs + WAIT_MAX_MS);) {
     await Bun.sleep(POLL_MS);
     run.stop.throwIfAborted();
     const free = await tree.freeBytes();

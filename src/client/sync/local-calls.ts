@@ -42,7 +42,7 @@ const LOCAL_CALLS = {
     return done;
   },
   write: (fd: number, offset: number, data: Uint8Array): void => {
-    for (let done = 0; done < data.length; ) done += fs.writeSync(fd, data, done, data.length - done, offset + done);
+    for (let done = 0; done < data.length;) done += fs.writeSync(fd, data, done, data.length - done, offset + done);
   },
 };
 

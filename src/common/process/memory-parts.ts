@@ -13,7 +13,7 @@ export interface MemoryPart {
 export function copyParts(parts: readonly MemoryPart[], blocks: readonly Uint8Array[]): void {
   for (const { at, address, length } of parts) {
     const data = new Uint8Array(toArrayBuffer(address, 0, length));
-    for (let done = 0; done < length; ) {
+    for (let done = 0; done < length;) {
       const within = (at + done) % BLOCK_BYTES;
       const piece = data.subarray(done, done + BLOCK_BYTES - within);
       (blocks[Math.floor((at + done) / BLOCK_BYTES)] as Uint8Array).set(piece, within);

@@ -82,7 +82,7 @@ export class KubernetesApi {
   /** The objects that `isWanted` accepts, and the version from which a watch continues. */
   async list<T>(path: string, query: Query = {}, isWanted = (_: T): boolean => true): Promise<{ items: T[]; resourceVersion: string }> {
     const items: T[] = [];
-    for (let next: Query = {}; ; ) {
+    for (let next: Query = {}; ;) {
       const page = await this.#call<Page<T>>("GET", `${path}?${new URLSearchParams({ ...query, limit: `${PAGE_OBJECTS}`, ...next })}`);
       pushAll(items, (page.items ?? []).filter(isWanted));
       const { resourceVersion, continue: token = "" } = page.metadata;

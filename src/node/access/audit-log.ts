@@ -66,7 +66,7 @@ function lineOf(event: AuditEvent): string {
   const whole = { time: new Date().toISOString(), ...event };
   const peer = who.role === "unknown" ? clipped(who, SERIAL_MAX_LENGTH) : who;
   let line = jsonLine(whole);
-  for (let length = 2 * CLIPPED_LENGTH; length > 0 && Buffer.byteLength(line) > maxBytes; ) {
+  for (let length = 2 * CLIPPED_LENGTH; length > 0 && Buffer.byteLength(line) > maxBytes;) {
     length >>= 1;
     line = jsonLine({ ...whole, who: peer, details: clipped(details, length), reason: clipped(reason, length), truncated: true });
   }

@@ -23,7 +23,7 @@ export async function* pagesOfParts<T>(
 ): AsyncGenerator<T[]> {
   let open: AsyncIterator<T[]>[] = [];
   try {
-    for (let part = first; (part < end || open.length > 0) && stop?.aborted !== true; ) {
+    for (let part = first; (part < end || open.length > 0) && stop?.aborted !== true;) {
       while (part < end && open.length < PARTS_AT_ONCE) open.push(pagesOf(part++)[Symbol.asyncIterator]());
       const results = await Promise.all(open.map((pages) => pages.next()));
       open = open.filter((_, i) => results[i]?.done !== true);

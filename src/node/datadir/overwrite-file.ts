@@ -8,7 +8,7 @@ export function overwriteFile(path: string): void {
   const fd = openSync(path, "r+");
   try {
     const { size } = fstatSync(fd);
-    for (let at = 0; at < size; ) at += writeSync(fd, zeros, 0, Math.min(zeros.length, size - at), at);
+    for (let at = 0; at < size;) at += writeSync(fd, zeros, 0, Math.min(zeros.length, size - at), at);
     fdatasyncSync(fd);
   } finally {
     closeSync(fd);

@@ -181,7 +181,7 @@ export class Scrubber {
     for (const page of stepsWithoutSums(this.#options.fileOf(name))) {
       const at: ScrubPosition = { table: "pages", after: page - 1 };
       // A step makes no progress during a checkpoint.
-      for (let isDone = false; !isDone; ) {
+      for (let isDone = false; !isDone;) {
         const step = await this.#step(name, at);
         if (step === null || this.#isStopped) return false;
         // A repair or a new copy gives all pages a checksum.

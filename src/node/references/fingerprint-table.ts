@@ -63,7 +63,7 @@ export class FingerprintTable {
   *remove(slots: ReadonlySet<number>): Generator<number> {
     for (const blocks of this.#parts.values()) {
       // A split moves blocks only to higher indexes, so none is skipped.
-      for (let index = 0; index < blocks.length; ) {
+      for (let index = 0; index < blocks.length;) {
         const block = blocks[index] ?? [];
         const remaining = block.filter((entry) => !slots.has(entry % SLOTS));
         if (remaining.length === 0) blocks.splice(index, 1);

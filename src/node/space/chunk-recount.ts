@@ -104,7 +104,7 @@ export class ChunkRecount {
   async #sizeAll(): Promise<void> {
     const { chunks, check, stop } = this.#parts;
     let asked: KnownSizes = new Map();
-    for (let isListed = false; ; ) {
+    for (let isListed = false; ;) {
       const { ids, firstPart } = await this.#unsized();
       if (ids.length === 0) return;
       const stuck = ids.find((id) => asked.has(chunkName(id)));
@@ -199,7 +199,7 @@ export class ChunkRecount {
   async #recountShard(shard: Shard, compared: ReadonlySet<Shard>, doubtful: Map<string, number | null>): Promise<boolean> {
     const { index, check, chunks, stop } = this.#parts;
     let isSelfContained = true;
-    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined; ) {
+    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined;) {
       stop.throwIfAborted();
       const from: Uint8Array = after;
       const rows = await unlessUnreadable(() => shard.chunkRange(from, null, STEP_ROWS));

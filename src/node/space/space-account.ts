@@ -280,7 +280,7 @@ export class SpaceAccount {
     let overdrawn = 0;
     const { promised } = this.#chunks;
     try {
-      for (let isCounted = false; !isCounted; ) {
+      for (let isCounted = false; !isCounted;) {
         const used = this.#isLimited(inodes, rest) ? this.#usage() : null;
         if (used instanceof Promise) {
           await used;

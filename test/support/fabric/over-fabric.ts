@@ -12,7 +12,7 @@ export async function expectTransfersOver(fabric: string, mount: TestMount): Pro
   await runOk("dd", ["if=/dev/urandom", `of=${source}`, `bs=${FILE_BYTES}`, "count=1", "iflag=fullblock"]);
   const deadline = performance.now() + DEADLINE_MS;
   // Chunk workers open their paths in the background and use TLS until then.
-  for (let carried = 0; carried < 2 * FILE_BYTES; ) {
+  for (let carried = 0; carried < 2 * FILE_BYTES;) {
     if (performance.now() > deadline) throw new Error(`no transfer over ${fabric}:\n${mount.log()}`);
     const before = (await stats()).fabricBytes;
     const script =

@@ -221,7 +221,7 @@ export class LocalMount {
     const { ino } = await this.stat(path);
     const handle = await this.fs.opendir(ino);
     const names: string[] = [];
-    for (let offset = 0, count = -1; count !== names.length; ) {
+    for (let offset = 0, count = -1; count !== names.length;) {
       count = names.length;
       await this.fs.readdir(ino, handle, offset, false, (name, _ino, _type, next) => {
         names.push(name);

@@ -43,7 +43,7 @@ export function countInImage(pid: number, needles: readonly Uint8Array[]): numbe
   try {
     for (const [from, to] of rangesOf(pid)) {
       let kept = 0;
-      for (let at = from; at < to; ) {
+      for (let at = from; at < to;) {
         const length = Math.min(PIECE_BYTES, to - at);
         let got = 0;
         try {

@@ -37,7 +37,7 @@ async function createLarge(name: string): Promise<number> {
 async function list(directory: number): Promise<Listed[]> {
   const entries: Listed[] = [];
   const handle = await mount.fs.opendir(directory);
-  for (let offset = 0, before = -1; entries.length > before; ) {
+  for (let offset = 0, before = -1; entries.length > before;) {
     before = entries.length;
     await mount.fs.readdir(directory, handle, offset, false, (name, ino, _type, cookie) => {
       if (entries.length === before + 25) return false;

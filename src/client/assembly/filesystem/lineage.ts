@@ -33,7 +33,7 @@ export async function ancestorsOf(opened: OpenedFilesystem, ino: number): Promis
   if (ino >= SYNTHETIC_INO_MIN || ino === ROOT_INO) return [];
   const { volume, number } = opened.filesystem.locate(ino);
   const ancestors: string[] = [];
-  for (let inode = await volume.namespace.get(number); inode.stored.parent !== 0 && ancestors.length < IDENTITIES_MAX; ) {
+  for (let inode = await volume.namespace.get(number); inode.stored.parent !== 0 && ancestors.length < IDENTITIES_MAX;) {
     inode = await volume.namespace.get(inode.stored.parent);
     ancestors.push(identityOf(opened, volume, inode.fileId));
   }

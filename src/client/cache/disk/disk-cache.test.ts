@@ -90,7 +90,7 @@ async function insert(one: { ref: ChunkRef; data: Buffer }, first = 0, count = b
 }
 
 async function idle(): Promise<void> {
-  for (let quiet = 0, last = ""; quiet < 3; ) {
+  for (let quiet = 0, last = ""; quiet < 3;) {
     await Bun.sleep(3);
     const now = JSON.stringify(disk.stats());
     quiet = now === last && arena.availableCount === arena.cellCount ? quiet + 1 : 0;

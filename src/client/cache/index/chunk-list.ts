@@ -43,7 +43,7 @@ export function encodeChunks(index: ChunkIndex): Uint8Array {
 /** Adds the chunks to an index that has none of them. @throws RangeError or Error for a malformed list. Earlier entries stay. */
 export function decodeChunks(list: Uint8Array, index: ChunkIndex): void {
   const view = new DataView(list.buffer, list.byteOffset, list.byteLength);
-  for (let at = 0; at < list.length; ) {
+  for (let at = 0; at < list.length;) {
     const word = (i: number): number => view.getUint32(at + CHUNK_ID_BYTES + 4 * i, true);
     const [bytes, flags, present] = [word(0), word(1), [word(2), word(3)]];
     const slot = index.add(list.subarray(at, at + CHUNK_ID_BYTES), bytes & ~PACKED);

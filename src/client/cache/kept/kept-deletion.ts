@@ -77,7 +77,7 @@ async function evictFrom(directories: readonly KeptDirectory[], bytes: number, s
   for (const directory of directories) await purge(directory);
   const deleted: KeptEntry[] = [];
   // A job can take a victim before it is deleted. The choice is then repeated for the rest.
-  for (let missingBytes = bytes; missingBytes > 0; ) {
+  for (let missingBytes = bytes; missingBytes > 0;) {
     const victims = await chooseVictims(inEvictionOrder(directories, new Set(spared)), missingBytes);
     if (victims.length === 0) break;
     for (const { directory, entry } of victims) {

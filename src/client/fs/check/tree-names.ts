@@ -43,7 +43,7 @@ export class TreeNames {
   /** The absolute path, such as "/a/b", as latin1 bytes; null if a component is missing or corrupt. */
   pathOf(number: number): Name | null {
     const names: Name[] = [];
-    for (let at = number; at !== ROOT_INO; ) {
+    for (let at = number; at !== ROOT_INO;) {
       const place = this.#places.get(at);
       if (place === undefined || place.name === null || names.length > DEPTH_MAX) return null;
       names.unshift(place.name);

@@ -39,7 +39,7 @@ export async function mergeAppend(
   for (const piece of pieces) {
     if (!Number.isSafeInteger(size + piece.length)) return null;
     let { source, offset } = piece;
-    for (let left = piece.length; left > 0; ) {
+    for (let left = piece.length; left > 0;) {
       const region = Math.floor(size / REGION_BYTES);
       let map = maps.get(region);
       if (map === undefined) {

@@ -75,7 +75,7 @@ export class NameMerge {
     for (const number of excluded) this.cancelled.add(number);
     const inodes = [...this.#intent.inodes.values()];
     for (const inode of inodes) if (!inode.isCreated) await this.#findRemovals(inode);
-    for (let count = -1; count !== this.cancelled.size; ) {
+    for (let count = -1; count !== this.cancelled.size;) {
       count = this.cancelled.size;
       for (const state of [this.merged, this.slots, this.#freed, this.#taken, this.#filled]) state.clear();
       this.ancestorChecks.length = 0;

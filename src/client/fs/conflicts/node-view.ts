@@ -80,7 +80,7 @@ export class NodeView {
   /** All records with a prefix. They are not cached. */
   async *scan(prefix: Uint8Array): AsyncGenerator<{ key: Uint8Array; record: StoredRecord }> {
     const to = prefixEnd(prefix) ?? new Uint8Array();
-    for (let from = prefix; ; ) {
+    for (let from = prefix; ;) {
       const { response } = await this.#call("range", { ns: this.keys.namespace, from, to, limit: PAGE_RECORDS });
       yield* response.records;
       const last = response.records.at(-1);

@@ -227,7 +227,7 @@ export class RebasePlan {
   /** The path that the inode has in the mount's view. "inode-N" stands for a part that neither the mount nor the node knows. */
   async #pathOf(number: number): Promise<Name> {
     const names: Name[] = [];
-    for (let at = number; at !== ROOT_INO && names.length < DEPTH_MAX; ) {
+    for (let at = number; at !== ROOT_INO && names.length < DEPTH_MAX;) {
       const [added] = this.#intent.inodes.get(at)?.added ?? [];
       const origin = this.#intent.origins.get(at);
       if (added !== undefined) {

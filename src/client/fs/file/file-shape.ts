@@ -285,7 +285,7 @@ async function markModified(namespace: NamespaceCache, inode: Inode, caller: Cal
 
 /** Punches a hole. */
 async function clearRange(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, end: Offset): Promise<void> {
-  for (let from: Offset | null = offset; from !== null; ) from = await clearSome(namespace, inode, caller, from, end);
+  for (let from: Offset | null = offset; from !== null;) from = await clearSome(namespace, inode, caller, from, end);
 }
 
 /** Clears as many regions as fit in one delta. Returns the offset at which to continue, or null when done. */

@@ -33,7 +33,7 @@ export async function* walkRegions(namespace: NamespaceCache, inode: Inode, from
 }
 
 async function* walkAtNode(namespace: NamespaceCache, inode: Inode, from: number): RegionWalk {
-  for (let next = from, more = true; more; ) {
+  for (let next = from, more = true; more;) {
     const { version } = inode;
     const response = await namespace.shard.regionsFrom(inode, next, REGIONS_PER_WALK);
     more = response.more && response.found.length > 0;

@@ -64,7 +64,7 @@ async function findStaged(namespace: NamespaceCache, missing: Set<number>, found
 function directoryPath(namespace: NamespaceCache, directory: Inode, mayList?: MayList): string | null {
   if (mayList?.(directory) === false) return null;
   const names: Name[] = [];
-  for (let at = directory; at.number !== namespace.topNumber; ) {
+  for (let at = directory; at.number !== namespace.topNumber;) {
     const parent = namespace.peek(at.stored.parent);
     const name = parent === undefined || mayList?.(parent) === false ? null : nameIn(parent, at);
     if (parent === undefined || name === null || names.push(`${name}/`) > DEPTH_MAX) return null;

@@ -19,7 +19,7 @@ export async function loadRegionList(namespace: NamespaceCache, inode: Inode, re
   const { content } = inode;
   using _pin = content.pinRegions(regions);
   using retry = namespace.shard.queue.retrier();
-  for (let conflicts = 0; ; ) {
+  for (let conflicts = 0; ;) {
     const wanted = regions.filter((region) => !content.isRegionKnown(region)).slice(0, REGIONS_PER_RESPONSE);
     if (wanted.length === 0) return;
     const askedAt = content.changes;

@@ -92,7 +92,7 @@ export async function rewriteInode(tools: RewriteTools, number: number): Promise
   using step = new RewriteStep(tools);
   let conflicts = 0;
   let suspectVersion: number | null = null;
-  for (let from: Uint8Array | null = prefix; from !== null && !stop.aborted; ) {
+  for (let from: Uint8Array | null = prefix; from !== null && !stop.aborted;) {
     try {
       const opened = await openAttributes(tools, number);
       if (opened === null) return;

@@ -50,7 +50,7 @@ export class NameRewriter {
   }
 
   async #commit(entries: { put: PlainPut; check: Check }[]): Promise<void> {
-    for (let left = entries; left.length > 0; ) {
+    for (let left = entries; left.length > 0;) {
       const result = await commitMoved(this.#tools, { checks: left.map(({ check }) => check), puts: left.map(({ put }) => put) });
       if (result?.ok !== false) return;
       // The entries whose checks failed were changed or removed meanwhile. The next pass retries them.

@@ -56,7 +56,7 @@ export async function* pages(
   from: Uint8Array,
   to: Uint8Array,
 ): AsyncGenerator<KeyedRecord[]> {
-  for (let at = from, more = true; more && !stop.aborted; ) {
+  for (let at = from, more = true; more && !stop.aborted;) {
     const { response } = await calls.call("range", { ns: shard.name, from: at, to, limit: RECORDS_PER_RESPONSE });
     const last = response.records.at(-1);
     if (last === undefined) return;

@@ -61,7 +61,7 @@ export class ComparedTree {
   /** A directory's entries, in the order of their cookies. */
   async *entries(directory: Identity | null): AsyncGenerator<TreeEntry, undefined> {
     if (directory === null) return;
-    for (let after: Uint8Array = new Uint8Array(0), hasMore = true; hasMore; ) {
+    for (let after: Uint8Array = new Uint8Array(0), hasMore = true; hasMore;) {
       const page = await this.shard.list(directory, after, { limit: PAGE_ENTRIES, inodes: true, want: WANT });
       for (const entry of page.entries) if (entry.dentry.number !== this.#reserved) yield entryOf(entry);
       [after, hasMore] = [page.lastHash, page.more && page.entries.length > 0];

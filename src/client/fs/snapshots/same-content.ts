@@ -46,7 +46,7 @@ export async function hasSameContent(a: StoredFile, b: StoredFile): Promise<bool
 async function* regionsOf({ shard, number, attributes }: StoredFile): AsyncGenerator<{ region: number; map: StoredMap }, undefined> {
   const { fileId, regionGenerations } = attributes;
   let missing = regionGenerations.filter((generation) => generation !== 0).length;
-  for (let from = 0, isLast = false; !isLast; ) {
+  for (let from = 0, isLast = false; !isLast;) {
     const { found, more } = await shard.regionsFrom({ number, fileId }, from, REGIONS_PER_RESPONSE);
     for (const { region, generation, map } of found) {
       if (!regionFits(attributes, region, generation)) throw new MismatchedRegion();

@@ -46,7 +46,7 @@ export async function* pagesOf(
   inodes: boolean,
   limit: number,
 ): AsyncGenerator<LoadedEntry[]> {
-  for (let after: Uint8Array = new Uint8Array(), more = true; more; ) {
+  for (let after: Uint8Array = new Uint8Array(), more = true; more;) {
     const page = await shard.list(directory, after, { limit, inodes, want: { lease: false, region0MaxBytes: 0 } });
     [after, more] = [page.lastHash, page.more];
     yield page.entries;

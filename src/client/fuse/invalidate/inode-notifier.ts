@@ -45,7 +45,7 @@ export class InodeNotifier {
   }
 
   async attributes(ino: number, generation: number): Promise<void> {
-    for (let isSent = false; !isSent; ) isSent = await this.#send(ino, generation, null);
+    for (let isSent = false; !isSent;) isSent = await this.#send(ino, generation, null);
   }
 
   /** Invalidates a span of pages, and the attributes too. */
@@ -57,7 +57,7 @@ export class InodeNotifier {
 
   /** Raises the kernel's size of a file. */
   async size(ino: number, generation: number, size: bigint): Promise<void> {
-    for (let isSent = false; !isSent; ) isSent = await this.#sendSize(ino, generation, size);
+    for (let isSent = false; !isSent;) isSent = await this.#sendSize(ino, generation, size);
   }
 
   async #sendSize(ino: number, generation: number, size: bigint): Promise<boolean> {

@@ -42,7 +42,7 @@ export class NameNotifier {
   async send(directory: number, key: string, put: (view: DataView, at: number) => number): Promise<void> {
     // The span only tells which notification a thread is writing.
     const span = { ino: directory, start: 0n, end: 0n };
-    for (let isSent = false; !isSent; ) {
+    for (let isSent = false; !isSent;) {
       const sent = (this.#own.get(directory) ?? this.#shared).enqueue(key, put, span);
       this.#watch();
       isSent = (await sent) === "done";

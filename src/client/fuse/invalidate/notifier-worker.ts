@@ -23,10 +23,7 @@ export type NotifierRequest =
 
 /** Worker to main thread, one for each request. "failed": the Worker has died. `task`: its directory in /proc. */
 export type NotifierResponse =
-  | { kind: "ready"; task: string | null }
-  | { kind: "notified" }
-  | { kind: "unmounted"; ok: boolean }
-  | { kind: "failed" };
+  { kind: "ready"; task: string | null } | { kind: "notified" } | { kind: "unmounted"; ok: boolean } | { kind: "failed" };
 
 declare const self: Worker & { onmessage: ((event: MessageEvent<NotifierRequest>) => void) | null };
 

@@ -182,7 +182,7 @@ export class PageCache {
   }
 
   async #untilCoherent(attr: Attr): Promise<void> {
-    for (let size: Offset | null = null; size !== attr.size; ) {
+    for (let size: Offset | null = null; size !== attr.size;) {
       size = attr.size;
       for (const offset of this.#writing.get(attr.ino) ?? []) this.#drop(attr.ino, offset);
       await this.#invalidating.get(attr.ino);

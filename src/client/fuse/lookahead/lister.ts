@@ -33,7 +33,7 @@ export function runLister(mountpoint: string, minor: number): void {
   using input = new MappedMemory(pollfd.SIZE);
   input.view.setInt32(pollfd.fd, STDIN, true);
   input.view.setInt16(pollfd.events, POLLIN, true);
-  for (let root: number | null = null; ; ) {
+  for (let root: number | null = null; ;) {
     if (poll(input.address, 1, root === null ? FOREVER : LINGER_MS) <= 0) {
       if (root !== null) close(root);
       root = null;

@@ -85,7 +85,7 @@ export class DirectoryBuffer {
     this.#names.lastEntries.note(pid, this.#directory, "", ANY_INO);
     for (const ino of this.#subdirectories) this.#names.lateAttributes?.given(ino, pid);
     if (this.#endingCount === this.#names.endingCount) return;
-    for (let at = 0; at < this.#used; ) {
+    for (let at = 0; at < this.#used;) {
       endTimeout(this.#words, at);
       const nameLength = this.#words[(at + fuse_direntplus.dirent + fuse_dirent.namelen) >>> 2] ?? 0;
       at = (at + fuse_direntplus.dirent + fuse_dirent.name + nameLength + 7) & ~7;

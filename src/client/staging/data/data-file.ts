@@ -96,7 +96,7 @@ export class DataFile implements Disposable {
 
   /** Writes the views at a position. Only the last view may have a length that is not padded. */
   async write(views: readonly Uint8Array[], position: number): Promise<void> {
-    for (let left = views, at = position; left.length > 0; ) {
+    for (let left = views, at = position; left.length > 0;) {
       const aligned = left.filter(({ length }) => length === padded(length));
       const written = await (aligned[0] === left[0] ? this.#direct(writev, aligned, at) : transfer(writev, this.#plain(), left, at));
       if (written === 0) throw Object.assign(new Error(`${this.path}: write returned 0 bytes`), { code: "EIO" });
@@ -112,7 +112,7 @@ export class DataFile implements Disposable {
 
   /** The parts of a range that are not holes, in pieces. */
   *#dataIn({ start, end }: Range): Generator<Range> {
-    for (let at = start; at < end; ) {
+    for (let at = start; at < end;) {
       const data = seek(this.#fd, at, SEEK_DATA);
       if (data === -ENXIO || data >= end) return;
       // Without SEEK_DATA support, everything is data.

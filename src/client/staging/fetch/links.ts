@@ -53,7 +53,7 @@ export class LinkResolver {
     const steps: Step[] = [];
     let at = await this.#directory(parent);
     const names: string[] = [];
-    for (let links = 1, link: string | null = target; at !== null; ) {
+    for (let links = 1, link: string | null = target; at !== null;) {
       if (link !== null) {
         const inside = this.#namesInside(link);
         if (inside === null) return { steps, reason: "outside" };

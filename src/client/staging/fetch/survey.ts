@@ -60,7 +60,7 @@ export async function surveyBytes(top: Top, { canonical, mounted, signal, mayHav
     if (!isListed) count(target.inode.ino, target.attributes, true);
   };
   const list = async (dir: FileRef): Promise<void> => {
-    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined && bytes <= maxBytes; ) {
+    for (let after: Uint8Array | undefined = new Uint8Array(); after !== undefined && bytes <= maxBytes;) {
       const { entries, more } = await canonical.list(dir.number, after, PAGE_ENTRIES, 0);
       const links: string[] = [];
       for (const { hash, dentry, inode } of entries) {

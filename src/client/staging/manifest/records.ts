@@ -54,7 +54,7 @@ export class Records {
   range(from: Uint8Array, to: Uint8Array, limit: number, maxBytes: number): { records: KeyedRecord[]; more: boolean } {
     const records: KeyedRecord[] = [];
     let bytes = 0;
-    for (let at = from; ; ) {
+    for (let at = from; ;) {
       const step = Math.min(RANGE_STEP, limit + 1 - records.length);
       const rows = this.#rows.all(RANGE, at, to, step);
       for (const row of rows) {
@@ -94,7 +94,7 @@ export class Records {
   /** All records under a prefix, in order. */
   *all(prefix: Uint8Array): Generator<KeyedRecord> {
     const to = prefixEnd(prefix) ?? prefix;
-    for (let from = prefix, more = true; more; ) {
+    for (let from = prefix, more = true; more;) {
       const page = this.range(from, to, RANGE_STEP, Number.POSITIVE_INFINITY);
       yield* page.records;
       from = successor(page.records.at(-1)?.key ?? prefix);

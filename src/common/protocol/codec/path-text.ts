@@ -13,7 +13,7 @@ const SEQUENCE_LENGTHS = [1, 2, 3, 4];
 export function pathText(bytes: Buffer): string {
   if (isUtf8(bytes)) return bytes.toString();
   let text = "";
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const length = SEQUENCE_LENGTHS.find((length) => isUtf8(bytes.subarray(at, at + length)));
     text += length === undefined ? String.fromCharCode(ESCAPE_BASE + bytes.readUInt8(at)) : bytes.toString("utf8", at, at + length);
     at += length ?? 1;

@@ -52,7 +52,7 @@ export class WorkQueue {
   }
 
   async #repeat(key: string, entry: Entry, job: Job): Promise<void> {
-    for (let failures = 0; entry.isDue; ) {
+    for (let failures = 0; entry.isDue;) {
       const freeSlot = await this.#takeSlot().catch(() => null);
       if (freeSlot === null) break;
       Object.assign(entry, { isDue: false, run: new AbortController(), retryPause: new AbortController() });

@@ -265,7 +265,7 @@ export class EtcdClient {
       for (let at = 0; !isComplete && at < wanted.length; at += PAGE_KEYS) {
         const part = wanted.slice(at, at + PAGE_KEYS);
         // There is a second page only if a log has grown, and is read at a later revision.
-        for (let from = part[0]?.key; from !== undefined; ) {
+        for (let from = part[0]?.key; from !== undefined;) {
           const found = await range(from, `${part.at(-1)?.key}\0`, { limit: PAGE_KEYS, revision, since });
           keep(found.values);
           from = found.more ? `${found.values.at(-1)?.key}\0` : undefined;

@@ -48,7 +48,7 @@ test(
     // Free pages count towards the quota too, so etcd is full only when a defragmentation gains nothing.
     // A refusal raises the alarm, which refuses small values too. They need rounds of their own to fill the space of the node's probe.
     for (const bytes of [64 * 1024, 1_024]) {
-      for (let before = -1; keys > before; ) {
+      for (let before = -1; keys > before;) {
         before = keys;
         await others.freeSpace();
         await fill(bytes).catch(() => undefined);

@@ -88,7 +88,7 @@ export class NodeId {
 
   async #read(): Promise<{ live: KeyValue | null; isOther: boolean }> {
     const { etcd, prefix, node } = this.#options;
-    for (let live = await etcd.get(prefix + Key.node(node)); live !== null; ) {
+    for (let live = await etcd.get(prefix + Key.node(node)); live !== null;) {
       const writer = await etcd.get(prefix + Key.process(node));
       if (writer?.lease === live.lease && textOf(writer) === this.#token) return { live, isOther: false };
       // The lease may have ended between the two reads.

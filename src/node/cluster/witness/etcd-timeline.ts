@@ -154,7 +154,7 @@ export class EtcdTimeline implements Timeline {
   advance(): Promise<void> {
     return this.#steps.run(async () => {
       const key = this.#prefix + Key.runs(this.#writer);
-      for (let isWritten = false; !isWritten; ) {
+      for (let isWritten = false; !isWritten;) {
         const { found } = await this.#read(Key.runs(this.#writer));
         await this.verify();
         const { runs, position } = advanced(found === undefined ? [] : parseJson(found.value, runsSchema), this.#writer, this.#run);

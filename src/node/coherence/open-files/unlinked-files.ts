@@ -220,7 +220,7 @@ export class UnlinkedFiles {
   }
 
   async #readPreserved(): Promise<void> {
-    for (let from = UNLINKED_PREFIX, more = true; more; ) {
+    for (let from = UNLINKED_PREFIX, more = true; more;) {
       const page = await this.#options.shard.range(from, prefixEnd(UNLINKED_PREFIX), FILES_AT_ONCE, MIB);
       for (const { key } of page.records) {
         from = Buffer.concat([key, new Uint8Array(1)]);

@@ -44,7 +44,7 @@ class Varints {
   }
 
   next(): number {
-    for (let value = 0; value <= Number.MAX_SAFE_INTEGER; ) {
+    for (let value = 0; value <= Number.MAX_SAFE_INTEGER;) {
       const byte = this.#bytes.readUInt8(this.at++);
       value = value * 0x80 + (byte & 0x7f);
       if (byte < 0x80) return value;
@@ -90,7 +90,7 @@ function decodeCell(file: PageFile, content: Buffer, at: number, hasRowid: boole
   const local = surplus <= localMax ? surplus : LOCAL_MIN_BYTES;
   let next = content.readUInt32BE(head.at + local);
   const payload = Buffer.alloc(bytes);
-  for (let done = content.copy(payload, 0, head.at, head.at + local); done < bytes && next !== 0; ) {
+  for (let done = content.copy(payload, 0, head.at, head.at + local); done < bytes && next !== 0;) {
     const overflow = file.read(next);
     done += overflow.copy(payload, done, POINTER_BYTES);
     next = overflow.readUInt32BE(0);

@@ -55,7 +55,7 @@ export function foldWal(path: string): void {
     for (const [page, offset] of offsets) {
       if (page > pages) continue;
       readSync(wal, content, 0, PAGE_BYTES, offset);
-      for (let done = 0; done < PAGE_BYTES; ) done += writeSync(fd, content, done, PAGE_BYTES - done, (page - 1) * PAGE_BYTES + done);
+      for (let done = 0; done < PAGE_BYTES;) done += writeSync(fd, content, done, PAGE_BYTES - done, (page - 1) * PAGE_BYTES + done);
       sums.written(page, content);
     }
     sums.truncate(pages);

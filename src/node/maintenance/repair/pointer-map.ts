@@ -37,7 +37,7 @@ export function isMapped(file: PageFile, page: number): boolean | null {
 
 /** The page at which an overflow page's row begins, or any other page itself. null: the way leads over a page in `seen`, which it extends. */
 export function pageWithRowOf(file: Pages, page: number, seen: Set<number>): number | null {
-  for (let at = page; at > 0 && !seen.has(at); ) {
+  for (let at = page; at > 0 && !seen.has(at);) {
     seen.add(at);
     const { kind, parent } = entryOf(file, at);
     if (kind !== Kind.firstOverflow && kind !== Kind.laterOverflow) return at;

@@ -35,7 +35,7 @@ function hasRightReferences(db: Database, hasHistory: boolean): boolean {
   using counted = db.prepare<{ id: Uint8Array; refs: number }, []>("SELECT id, refs FROM chunk_refs");
   for (const { id, refs } of counted.iterate()) if (declared.delete(id) !== refs) return false;
   for (const _ of declared) return false;
-  for (let at: SumsPosition | null = hasChunkSizes(db) ? FIRST_SUMS : null; at !== null; ) {
+  for (let at: SumsPosition | null = hasChunkSizes(db) ? FIRST_SUMS : null; at !== null;) {
     const { wrong, next } = sumsStep(db, at);
     if (wrong.length > 0) return false;
     at = next;

@@ -92,7 +92,7 @@ export class Tree {
 /** Marks the free pages in `claimed`, which still have deleted rows. Returns whether it has found all. */
 function claimFreelist(file: PageFile, claimed: Uint8Array): boolean {
   if (file.bad.has(1)) return false;
-  for (let trunk = file.read(1).readUInt32BE(FREELIST_AT); trunk !== 0; ) {
+  for (let trunk = file.read(1).readUInt32BE(FREELIST_AT); trunk !== 0;) {
     if (claimed[trunk] !== 0 || file.bad.has(trunk)) return false;
     claimed[trunk] = 1;
     const content = file.read(trunk);

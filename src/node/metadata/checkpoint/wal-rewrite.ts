@@ -68,6 +68,6 @@ function again(fd: number, at: number, bytes: Buffer, isRight: (bytes: Buffer) =
   if (readSync(fd, bytes, 0, bytes.length, at) !== bytes.length || !isRight(bytes)) {
     throw new NodeError("damaged", "the disk has lost a part of the write-ahead log");
   }
-  for (let done = 0; done < bytes.length; ) done += writeSync(fd, bytes, done, bytes.length - done, at + done);
+  for (let done = 0; done < bytes.length;) done += writeSync(fd, bytes, done, bytes.length - done, at + done);
   return bytes;
 }

@@ -66,7 +66,7 @@ class Fixture {
 /** Everything that the read requests show of the directories 1 and 2, and of the inodes up to `lastIno`. */
 async function contentOf(reader: ShardReader, lastIno: number): Promise<string> {
   const records = [];
-  for (let from: Uint8Array = NOTHING, more = true; more; ) {
+  for (let from: Uint8Array = NOTHING, more = true; more;) {
     const page = await reader.range(from, null, 7, 1e6);
     records.push(...page.records);
     more = page.more;
@@ -194,7 +194,7 @@ test("a listing finds a snapshot's entries among thousands of later ones", async
   const id = await it.create();
   for (let first = 0; first < 12_000; first += 1_000) await it.commit({ puts: Array.from({ length: 1_000 }, (_, i) => entry(first + i)) });
   const found: number[] = [];
-  for (let after: Uint8Array = NOTHING, more = true; more; ) {
+  for (let after: Uint8Array = NOTHING, more = true; more;) {
     const page = await it.shard.inSnapshot(id, (reader) => reader.list(1, after, 100, 1e6, null));
     more = page.more;
     expect(page.entries.length > 0 || !more).toBe(true);

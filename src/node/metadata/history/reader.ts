@@ -85,7 +85,7 @@ export class SnapshotReader implements ShardReader {
     lengthOf: (page: Page) => number,
   ): Generator<void, Page> {
     const rows = Math.max(WINDOW_MIN_ROWS, limit);
-    for (let start = from; ; ) {
+    for (let start = from; ;) {
       const { nthLiveKey, nthDeadKey } = this.#parts.history.sql;
       const lastLive = nthLiveKey.get(start, to, rows)?.key;
       const last = nthDeadKey.get(start, lastLive ?? to, rows)?.key ?? lastLive;

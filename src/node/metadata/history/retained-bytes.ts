@@ -81,7 +81,7 @@ export function prepareRetainedStatements(db: Database): RetainedStatements {
 
 /** Counts some of the rows that an earlier release has added. Returns whether there may be more. @throws SQLite's errors */
 export function countSlice(sql: RetainedStatements): boolean {
-  for (let items = 0; items < SLICE_ITEMS; ) {
+  for (let items = 0; items < SLICE_ITEMS;) {
     const next = sql.lastUncounted.get();
     if (next === null) {
       sql.countRow.run(0, 0);

@@ -12,7 +12,7 @@ const STEP_ITEMS = 256;
 export function* historyUsageOf(history: History, live: Pick<Statements, "refs">, sizes: ChunkSizes): Generator<void, HistoryUsage> {
   const references = new Map<string, number>();
   let recordBytes = 0;
-  for (let after = 0, items = 0; history.snapshots.length > 0; ) {
+  for (let after = 0, items = 0; history.snapshots.length > 0;) {
     const next = history.sql.nextDead.get(after);
     if (next === null) break;
     after = next.row;

@@ -181,7 +181,7 @@ export interface FoundEntry extends EntryNumbers {
 
 /** Yields the entries that follow each other from the first byte on, up to the first invalid one. */
 export function* consecutiveEntries(file: Buffer, mark: Uint8Array): Generator<FoundEntry> {
-  for (let at = 0; ; ) {
+  for (let at = 0; ;) {
     const [numbers, payloadEnd] = [numbersAt(file, at), entryEnd(file, at, mark)];
     if (numbers === null || payloadEnd === null) return;
     const start = at + HEADER_BYTES;

@@ -42,7 +42,7 @@ export function firstKey(file: Buffer): number | null {
 export function* findFrames(file: Buffer, key: number): Generator<Buffer> {
   const start = Buffer.alloc(LENGTH_AT);
   writeStart(start, key);
-  for (let at = file.indexOf(start); at >= 0 && at + FRAME_HEADER_BYTES <= file.length; ) {
+  for (let at = file.indexOf(start); at >= 0 && at + FRAME_HEADER_BYTES <= file.length;) {
     const end = at + FRAME_HEADER_BYTES + file.readUInt32LE(at + LENGTH_AT);
     const entries = file.subarray(at + FRAME_HEADER_BYTES, end);
     const isIntact = end <= file.length && hashOf(entries, key) === file.readUInt32LE(at + HASH_AT);

@@ -143,7 +143,7 @@ export class Journal implements DeltaLog {
     const file = this.#current;
     const bytes = entries.framed(this.#framing.key);
     try {
-      for (let done = 0; done < bytes.length; ) done += writeSync(file.file.fd, bytes, done, bytes.length - done, file.length + done);
+      for (let done = 0; done < bytes.length;) done += writeSync(file.file.fd, bytes, done, bytes.length - done, file.length + done);
     } catch (error) {
       this.#erase(file);
       throw error;

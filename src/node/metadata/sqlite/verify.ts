@@ -63,7 +63,7 @@ function* verifyStructure(db: Database): Generator<string> {
 }
 
 function* verifySums(db: Database): Generator<string> {
-  for (let at: SumsPosition | null = FIRST_SUMS; at !== null; ) {
+  for (let at: SumsPosition | null = FIRST_SUMS; at !== null;) {
     const { wrong, next } = sumsStep(db, at);
     for (const { part, stored, found } of wrong) {
       const sums = `are ${listed(stored)} bytes, their rows give ${listed(found)}`;

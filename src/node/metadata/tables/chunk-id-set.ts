@@ -45,7 +45,7 @@ export class ChunkIdSet implements Disposable, Iterable<Id> {
   *pages(): Generator<Id[]> {
     const page = this.#db.query<{ id: Id }, [Id, number]>("SELECT id FROM ids WHERE id > ? ORDER BY id LIMIT ?");
     // One zero byte sorts before every id.
-    for (let after: Id | undefined = new Uint8Array(1); after !== undefined; ) {
+    for (let after: Id | undefined = new Uint8Array(1); after !== undefined;) {
       const ids: Id[] = page.all(after, PAGE_IDS).map(({ id }) => id);
       if (ids.length > 0) yield ids;
       after = ids.at(-1);

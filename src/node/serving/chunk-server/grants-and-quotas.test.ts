@@ -84,7 +84,7 @@ async function project(limits: { tenant?: number; out?: number } = {}) {
 
 /** Uploads until every server has said "over_quota" in one round, and presents no receipt. Returns the bytes stored. */
 async function uploadUntilRefused(servers: readonly NodeClient[]): Promise<number> {
-  for (let bytes = 0; bytes < 500 * MIB; ) {
+  for (let bytes = 0; bytes < 500 * MIB;) {
     const outcomes = await Promise.all([...servers, ...servers].map((server) => codeOf(put(server, newId(), LARGE))));
     if (outcomes.every((outcome) => outcome === "over_quota")) return bytes;
     bytes += outcomes.filter((outcome) => outcome === "done").length * LARGE.length;

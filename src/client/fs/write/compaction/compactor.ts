@@ -127,7 +127,7 @@ export class Compactor {
   /** Runs a call that needs space, and repeats it while background work has taken some, or compaction may free some. @throws its errors */
   async yieldSpace(namespace: NamespaceCache, obtain: () => Promise<void>, beforeWait?: () => void): Promise<void> {
     let endMs: number | null = null;
-    for (let isLast = false; ; ) {
+    for (let isLast = false; ;) {
       try {
         return await obtain();
       } catch (error) {

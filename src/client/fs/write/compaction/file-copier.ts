@@ -95,7 +95,7 @@ export class FileCopier {
 
   /** Points these regions at copies. */
   async commit(regions: readonly number[], relocation: Relocation): Promise<void> {
-    for (let left = regions, conflicts = 0; left.length > 0; ) {
+    for (let left = regions, conflicts = 0; left.length > 0;) {
       const inode = await this.inode();
       const done = await inode.locked(() => commitRelocation(this.#namespace, inode, left, relocation));
       if (done === null && ++conflicts > CONFLICTS_MAX) throw new FsError("EBUSY");

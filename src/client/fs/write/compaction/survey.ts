@@ -82,7 +82,7 @@ export function surveyCached({ content, stored: { size } }: Inode): Survey | nul
 /** The file may change meanwhile, so the result is an estimate: no record may be built from it. @throws FsError */
 export async function surveyStored(shard: ShardClient, file: FileRef): Promise<Survey> {
   const survey = new Survey();
-  for (let from = 0, isLast = false; !isLast; ) {
+  for (let from = 0, isLast = false; !isLast;) {
     const { found, more } = await shard.regionsFrom(file, from, REGIONS_PER_RESPONSE);
     for (const { region, map, version } of found) {
       survey.add(region, map, version);

@@ -112,7 +112,7 @@ async function readAfterRecall<T>(
   inosOf: (response: T) => number[],
 ): Promise<T> {
   const who = connection.greeted?.session ?? null;
-  for (let before = asked; ; ) {
+  for (let before = asked; ;) {
     for (let wait = exclusive.recall(who, before); wait !== null; wait = exclusive.recall(who, before)) await wait;
     const response = await read();
     before = inosOf(response);
