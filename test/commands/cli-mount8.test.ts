@@ -67,18 +67,62 @@ test("ro: mounts read only", async () => {
   await runOk("umount", [path]);
 });
 
-test("root's device nodes work, unless nodev is given", async () => {
+/** The mount's restrictions on set-id programs and devices. */
+const restrictions = (path: string) =>
+  mountinfo(path)
+    .match(/\bno(suid|dev)\b/g)
+    ?.join() ?? "";
+
+test("[BOOT-3] set-id programs and devices work only with allow_suid and allow_dev", async () => {
   const path = mountpoint();
-  const source = `${node.addr}/t`;
-  await runOk("mount", ["-t", "kiseki", source, path, "-o", options()]);
-  expect(mountinfo(path)).not.toMatch(/nosuid|nodev/);
-  await runOk("mknod", [join(path, "zero"), "c", "1", "5"]);
-  expect(await runOk("bash", ["-c", "head -c 3 zero | tr '\\0' x"], { cwd: path })).toBe("xxx");
+  const mount = (...words: string[]) => runOk("mount", ["-t", "kiseki", `${node.addr}/t`, path, "-o", options("allow_other", ...words)]);
+  const use = () => run("bash", ["-c", "setpriv --reuid 65534 ./id -u; head -c 3 zero | tr '\\0' x"], { cwd: path });
+  await mount("allow_suid,allow_dev");
+  await runOk("bash", ["-c", "mknod zero c 1 5 && install -m 4755 /usr/bin/id id"], { cwd: path });
+  await runOk(KISEKI, ["mount", "--replace", path]);
+  expect(await use()).toMatchObject({ stdout: "0\nxxx", stderr: "" });
   await runOk("umount", [path]);
-  await runOk("mount", ["-t", "kiseki", source, path, "-o", options("nosuid,nodev")]);
-  expect(mountinfo(path)).toMatch(/nosuid,nodev/);
-  expect((await run("head", ["-c", "3", join(path, "zero")])).stderr).toContain("Permission denied");
+  await mount();
+  expect(await use()).toMatchObject({ stdout: "65534\n", stderr: expect.stringContaining("Permission denied") });
+  for (const [words, expected] of [
+    ["defaults", "nosuid,nodev"],
+    ["suid,allow_suid", "nodev"],
+    ["ro", "nodev"],
+    ["nosuid,dev,allow_dev", "nosuid"],
+  ]) {
+    await runOk("mount", ["-o", `remount,${words}`, path]);
+    expect([words, restrictions(path)]).toEqual([words, expected]);
+  }
   await runOk("umount", [path]);
+});
+
+test.each([
+  ["kiseki", "SPEC", "defaults", "nosuid,nodev"],
+  ["fuse.kiseki", "SPEC", "defaults", "nosuid,nodev"],
+  ["fuse", "/sbin/mount.kiseki#SPEC", "defaults", "nosuid,nodev"],
+  ["fuse", `${KISEKI}#mount`, "nodev", "nosuid,nodev"],
+  ["kiseki", "SPEC", "allow_suid,allow_dev,nodev", "nodev"],
+])("[BOOT-3] fstab with the type %s, the source %s and %s gives %s", async (type, source, words, expected) => {
+  const [path, fstab] = [mountpoint(), join(directory, "fstab-set-id")];
+  writeFileSync(fstab, `${source.replace("SPEC", `${node.addr}/t`)} ${path} ${type} ${options(`data_addr=${node.addr}`, words)} 0 0\n`);
+  await runOk("mount", ["--fstab", fstab, path]);
+  expect(restrictions(path)).toBe(expected);
+  if (type !== "fuse") await runOk("mount", ["--fstab", fstab, "-o", "remount,nosuid", path]);
+  expect(restrictions(path)).toBe("nosuid,nodev");
+  await runOk(KISEKI, ["umount", path]);
+});
+
+test("[BOOT-3] a live upgrade revokes the suid and dev that an earlier helper has added, but not those of kiseki mount", async () => {
+  const path = mountpoint();
+  await runOk("/sbin/mount.kiseki", [`${node.addr}/t`, path, "-o", `suid,dev,${options("sync")}`]);
+  expect(restrictions(path)).toBe("");
+  await runOk(KISEKI, ["mount", "--replace", path]);
+  expect([restrictions(path), mountinfo(path)]).toEqual(["nosuid,nodev", expect.stringContaining(" rw,sync,")]);
+  await runOk(KISEKI, ["umount", path]);
+  await runOk(KISEKI, ["mount", path, "--data-addr", node.addr, "-o", options("suid,dev")]);
+  await runOk(KISEKI, ["mount", "--replace", path]);
+  expect(restrictions(path)).toBe("");
+  await runOk(KISEKI, ["umount", path]);
 });
 
 test("an fstab line with options that only mount and systemd read", async () => {
@@ -151,7 +195,7 @@ test("remount changes only the named options, through mount(8) with and without 
  */
 const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides: string | null])[][] = [
   [
-    ["defaults", "rw", "nosuid"],
+    ["defaults", "nosuid", null],
     ["atime", "noatime", "relatime"],
     ["async", null, null],
     ["nofail", null, null],
@@ -181,7 +225,7 @@ const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides
     ["X-anything", null, null],
   ],
   [
-    ["suid", null, "nosuid"],
+    ["allow_suid", null, "nosuid"],
     ["nodev", "nodev", null],
     ["exec", null, "noexec"],
     ["nostrictatime", null, null],
@@ -189,7 +233,7 @@ const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides
   ],
   [
     ["nosuid", "nosuid", null],
-    ["dev", null, "nodev"],
+    ["allow_dev", null, "nodev"],
     ["ro", "ro", "rw"],
     ["auto", "noatime", "relatime"],
     ["nolazytime", null, null],
@@ -229,8 +273,7 @@ test("each generic option of mount(8) is accepted through mount(8), fstab and ki
         const [, , , , , own, ...rest] = mountinfo(path).split(" ");
         const flags = `${own},${rest.at(-1)}`.split(",");
         for (const [word, shows, hides] of group) {
-          // kiseki mount is nosuid,nodev unless root says otherwise.
-          const hidden = hides !== null && own?.split(",").includes(hides) && !(way === "kiseki mount" && word === "defaults");
+          const hidden = hides !== null && own?.split(",").includes(hides);
           expect({ word, way, shows: shows === null || flags.includes(shows), hidden }).toEqual({ word, way, shows: true, hidden: false });
         }
         await runOk("umount", [path]);

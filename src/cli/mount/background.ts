@@ -20,6 +20,7 @@ import { outlastJob } from "./job-signals.ts";
 import { logFileOf } from "./mount-log.ts";
 import { withoutHungPaths } from "./paths/hung-paths.ts";
 import { type MountLaunch, planLaunch } from "./paths/own-paths.ts";
+import { revokeUnaskedFlags } from "./remount.ts";
 
 /** The mount is already serving, so a stat takes milliseconds unless the machine is overloaded. */
 const READY_STAT_TIMEOUT_MS = 60_000;
@@ -47,7 +48,8 @@ export async function startMountProcess(
   credentials: Credentials,
   stop: AbortSignal,
 ): Promise<ReadyProcess<number>> {
-  const config = { ...launch.config, supervisorSocket };
+  const kernelFlags = launch.config.replaces === null ? launch.config.kernelFlags : revokeUnaskedFlags(launch.config);
+  const config = { ...launch.config, kernelFlags, supervisorSocket };
   const start = {
     launch,
     command: ["mount-process", config.mountpoint],

@@ -6,9 +6,6 @@ import { reportFailure } from "#common/process/failure.ts";
 import { mount8StatusOf, restorePath } from "../shared/mounts/mount8.ts";
 import { startMount } from "./run.ts";
 
-/** mount(8) does not pass on these defaults, only nosuid and nodev. */
-const MOUNT8_DEFAULTS = "suid,dev";
-
 /** On failure, exits with a status of mount(8). */
 export async function mountHelper(args: readonly string[]): Promise<void> {
   restorePath();
@@ -19,8 +16,7 @@ export async function mountHelper(args: readonly string[]): Promise<void> {
       mountpoint,
       // The source of a remount may be any fsname.
       given: isRemount ? [] : parseMountSpec(spec),
-      // A remount keeps the flags that it does not name.
-      words: isRemount ? options : [MOUNT8_DEFAULTS, ...options],
+      words: options,
       sloppy,
       fake,
       foreground: false,

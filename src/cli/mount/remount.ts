@@ -1,8 +1,10 @@
 /** mount -o remount: changes the named flags of an existing mount with mount(2), and keeps the others. */
 
+import { GivenOptions, type MountConfig } from "#common/config/mount-config.ts";
+import { OPT_IN_FLAGS } from "#common/config/mount-options.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
-import { MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "#ffi/libc/constants.ts";
+import { MS_BIND, MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "#ffi/libc/constants.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { remount } from "#ffi/libc/libc.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
@@ -31,6 +33,23 @@ function flagsAfter(shown: string, words: readonly string[]): number {
     flags = (flags & ~clear) | set;
   }
   return flags;
+}
+
+/**
+ * For a live upgrade: takes suid and dev from a mount to which mount.kiseki before 0.11.0 gave them unasked. Returns the remaining flags.
+ * @throws LibcError
+ */
+export function revokeUnaskedFlags({ mountpoint, kernelFlags, given }: MountConfig): readonly string[] {
+  const options = new GivenOptions([given]);
+  // Only the helper takes the tenant from a source such as HOST:PORT/TENANT.
+  const isFromHelper = options.source("tenant").split("/")[1] === options.read("tenant");
+  const unasked = [...OPT_IN_FLAGS].flatMap(([name, flag]) => (kernelFlags.includes(flag) && options.read(name) !== true ? [flag] : []));
+  const mount = mountAt(mountpoint);
+  if (!isFromHelper || unasked.length === 0 || mount === null || process.geteuid?.() !== 0) return kernelFlags;
+  const words = unasked.map((flag) => `no${flag}`);
+  // With MS_BIND, the flags of the filesystem itself stay, such as sync.
+  remount(mountpoint, MS_BIND | flagsAfter(mount.options, words));
+  return kernelFlags.filter((flag) => !unasked.includes(flag));
 }
 
 /** @throws CommandError if there is no kiseki mount, or the kernel refuses the change */

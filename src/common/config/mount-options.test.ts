@@ -16,7 +16,7 @@ test("the generic options of mount(8) and fstab are accepted", () => {
   const words = "defaults,_netdev,nofail,noauto,nouser,x-systemd.automount,x-gvfs-show,relatime,async,comment=hello";
   expect(parseMountWords([words])).toEqual({
     given: [{ name: "ro", text: "false", source: "-o rw" }],
-    kernelFlags: ["suid", "dev"],
+    kernelFlags: [],
     remount: null,
     ignoredAtime: "relatime",
   });
@@ -26,6 +26,16 @@ test("the generic options of mount(8) and fstab are accepted", () => {
 test("the later of two conflicting options wins", () => {
   expect(parseMountWords(["nodev,dev,suid,nosuid"]).kernelFlags).toEqual(["dev", "nosuid"]);
   expect(texts("ro,rw").at(-1)).toBe("ro=false");
+});
+
+test.each([
+  ["rw,allow_other,dev,suid", []],
+  ["ro,nodev,suid", ["nodev"]],
+  ["rw,nosuid,dev", ["nosuid"]],
+  ["allow_other,dev,suid", ["dev", "suid"]],
+  ["rw,suid", ["suid"]],
+])("dev and suid count unless mount.fuse has appended them: %s", (words, flags) => {
+  expect(parseMountWords([words]).kernelFlags).toEqual(flags);
 });
 
 test("user implies noexec, nosuid and nodev, unless a later word says otherwise", () => {
