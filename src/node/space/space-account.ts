@@ -38,7 +38,7 @@ import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { COMMIT_ITEMS_MAX, MIB } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
-import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { ChunkStore, PromisedBytes } from "#node/chunks/chunk-store.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import { CHUNK_DISK_FULL, type DiskSpace } from "#node/disk/disk-space.ts";
 import type { Growth } from "#node/metadata/engine.ts";
@@ -102,6 +102,9 @@ interface Wanted extends Partial<Growth> {
   readonly isAllowed?: boolean;
 }
 
+/** The performance.now() at which each store last refused an upload. A store's tenants share its PromisedBytes. */
+const storeFullAtMs = new WeakMap<PromisedBytes, number>();
+
 export class SpaceAccount {
   readonly credits: SpaceCredits;
   readonly allowances = new Allowances();
@@ -133,6 +136,16 @@ export class SpaceAccount {
     this.#limits = limits;
     this.#usage = usage;
     this.credits = new SpaceCredits(chunks.promised);
+  }
+
+  /** Call when the store has refused an upload for lack of space. Nothing else shows that a bucket is full. */
+  noteStoreFull(): void {
+    storeFullAtMs.set(this.#chunks.promised, performance.now());
+  }
+
+  /** The performance.now() at which this account last refused space, or its store refused an upload of any tenant. */
+  get lackedSpaceAtMs(): number {
+    return Math.max(this.refusedAtMs, storeFullAtMs.get(this.#chunks.promised) ?? Number.NEGATIVE_INFINITY);
   }
 
   #metadataBound(): DiskSpace {

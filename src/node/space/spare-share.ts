@@ -2,7 +2,7 @@
 import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 
 /** Background work takes at most this part of the space that would be free without it. */
-const SPARE_PART = 1 / 4;
+export const SPARE_PART = 1 / 4;
 
 /** A quota or a disk. */
 export interface SpaceBound {

@@ -4,7 +4,8 @@
  *
  * - Its loans and its garbage together take only a share of the free space (spare-share.ts). For more, it waits for garbage collection.
  * - A tenant's quota leaves that garbage out, because a backup can delay its collection for hours.
- * - A write that is refused all the same recalls the space, and waits for it.
+ * - A write that is refused all the same recalls the space, and waits for it. It also waits for any garbage that only the metadata
+ *   backup has kept.
  *
  * A loan only paces the work, and reserves nothing: the copies pass space-account.ts like any upload. So a restart may forget the loans.
  */
@@ -35,6 +36,7 @@ const BACKUP_FREE_PART = 0.04;
 interface Collector {
   readonly isHeld: boolean;
   readonly isHeldByBackup: boolean;
+  awaitsBackup(tenant: SpaceTenant): boolean;
   hurry(tenant: SpaceTenant): void;
 }
 
@@ -112,7 +114,8 @@ export class SpareSpace {
   #recallFrom(tenant: SpaceTenant, session: Session): boolean {
     const [work, nowMs] = [this.#workOf(tenant), performance.now()];
     const hasDiscarded = tenant.holds.hasLoose && nowMs < work.settledAtMs + DISCARDED_MS;
-    const isCollectable = (tenant.replaced.garbageBytes > 0 || hasDiscarded) && !this.#collector.isHeld;
+    const hasGarbage = tenant.replaced.garbageBytes > 0 || hasDiscarded || this.#collector.awaitsBackup(tenant);
+    const isCollectable = hasGarbage && !this.#collector.isHeld;
     if (work.loans.length === 0 && nowMs >= work.settledAtMs && !isCollectable) return false;
     const firstMs = work.recall !== null && nowMs - work.recall.lastMs < RECALL_MAX_MS ? work.recall.firstMs : nowMs;
     work.recall = { session, firstMs, lastMs: nowMs };

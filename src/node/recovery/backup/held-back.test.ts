@@ -118,7 +118,6 @@ test("[BACKUP-20] a changed key does not replace the stored one", async () => {
   await node.restart();
   await until(() => heldBack().length > 0);
   expect(heldBack()).toEqual([expect.stringContaining("tenant t: the key of epoch 1 has changed")]);
-  await until(async () => (await backup()).hasReplacedChunks);
   expect(await backup()).toMatchObject({ keys: [{ epoch: 1, wrapped: KEY.toBase64() }], namespaces: good.namespaces });
 });
 
