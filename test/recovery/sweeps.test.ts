@@ -4,7 +4,7 @@ import { readdirSync, rmSync, truncateSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { shardFile } from "../support/node/corrupt-shard.ts";
 import { inMount, refused, writeFiles } from "./site.ts";
@@ -42,6 +42,30 @@ test("[BACKUP-7] a sweep that would delete the chunks of a missing namespace sto
 
   expect(await runOk(KISEKI, ["gc", "--data-dir", node.dataDir, "--force"])).toStartWith(`t: freed ${MANY} chunks`);
   expect([await stoppedSweeps(), chunkFiles(node).length]).toEqual([0, 2]);
+});
+
+test("[SPACE-17] gc and status fail while the store lacks referenced chunks, and gc still frees the others", async () => {
+  await using node = await TestNode.start({ args: ["--gc-grace", "1h"] });
+  const credentials = await node.credentials("t");
+  const connection = ["--data-addr", node.addr, "--credentials", credentials];
+  await inMount(node.addr, credentials, writeFiles("f", 3));
+  const [lost] = chunkFiles(node);
+  const aside = join(tempDirectory("aside-"), "chunk");
+  await inMount(node.addr, credentials, `${writeFiles("g", 2)}; sync g*; rm g*`);
+  allowWarnings("a stored chunk is corrupt or missing");
+  await runOk("mv", [lost, aside]);
+  const failed = refused("the store has lost 1 chunk of tenant t");
+  await until(async () => {
+    expect(await run(KISEKI, ["gc", ...connection])).toMatchObject(failed);
+    return chunkFiles(node).length === 2;
+  }, "the removed files' chunks to go");
+  await node.stop();
+  expect(await run(KISEKI, ["gc", "--data-dir", node.dataDir])).toMatchObject(failed);
+  await node.restart();
+  expect(await run(KISEKI, ["status", ...connection])).toMatchObject({ status: 1, stdout: expect.stringContaining("corrupt or missing") });
+  await runOk("mv", [aside, lost]);
+  await runOk(KISEKI, ["gc", ...connection]);
+  await runOk(KISEKI, ["status", ...connection]);
 });
 
 test("[BACKUP-7] rm -rf and the deletion of a namespace free nearly all chunks unattended", async () => {

@@ -6,7 +6,9 @@ import type { GcOptions } from "./options.ts";
 export function registerGc(program: Command): void {
   const gc = program
     .command("gc")
-    .description("Run garbage collection now. Deletes unreferenced chunks. A running node does this automatically within a minute.")
+    .description(
+      "Run garbage collection now. Deletes unreferenced chunks, and fails if referenced ones are missing. A running node does this by itself.",
+    )
     .option("--data-dir <dir>", "data directory: collect for all tenants; the node must be stopped, except with --force or --take-store");
   withNodeOptions(gc, { optional: true })
     .option("--dry-run", "report only, and delete nothing")

@@ -20,8 +20,8 @@ export async function gcCommand(options: GcOptions): Promise<void> {
       process.stdout.write("kiseki: the chunk store is claimed; garbage collection and metadata backups resume\n");
     for (const { tenant, report, objection } of swept) print(tenant, report, { ...options, dryRun: dryRun || objection !== null });
     if (swept.length === 0 && options.json !== true) process.stdout.write("no tenant has data\n");
-    const objections = swept.flatMap(({ objection }) => objection ?? []);
-    if (objections.length > 0) throw new CommandError(ExitStatus.failure, objections.join("; "));
+    const problems = swept.flatMap(({ objection, loss }) => [objection ?? [], loss ?? []].flat());
+    if (problems.length > 0) throw new CommandError(ExitStatus.failure, problems.join("; "));
     return;
   }
   if (force || takeStore)
@@ -49,7 +49,8 @@ function print(tenant: string, report: GcReport, { json, dryRun }: GcOptions): v
   }
   const amount = (chunks: number, bytes: number): string => `${counted(chunks, "chunk")} (${humanBytes(bytes)})`;
   const { chunks, bytes, freedChunks, freedBytes, keptChunks, keptBytes } = report;
-  const spared = keptChunks === 0 ? "" : `; ${amount(keptChunks, keptBytes)} unreferenced but kept: clients may still commit or read them`;
+  const spared =
+    keptChunks === 0 ? "" : `; ${amount(keptChunks, keptBytes)} unreferenced but kept: clients or the metadata backup may still need them`;
   process.stdout.write(
     `${tenant}: ${dryRun === true ? "would free" : "freed"} ${amount(freedChunks, freedBytes)} of ${amount(chunks, bytes)}${spared}\n`,
   );

@@ -1,4 +1,4 @@
-/** The corruption that this node knows of, from reads, scrubs and other nodes. It is logged once, and is a problem in `status` until it is gone. */
+/** The corruption that this node knows of, from reads, scrubs, sweeps and other nodes. It is logged once, and is a problem in `status` until it is gone. */
 import { z } from "zod";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -79,10 +79,15 @@ export class Findings {
     this.#onChange(tenant, false);
   }
 
+  get isFullOfChunks(): boolean {
+    return this.#chunks.size >= NAMED_MAX;
+  }
+
   /** Records a faulty chunk. Returns false if too many are known already. */
   addChunk(chunk: ChunkName): boolean {
-    if (this.#chunks.size >= NAMED_MAX) return false;
-    this.#chunks.set(`${chunk.tenant}/${chunk.id}`, chunk);
+    const name = `${chunk.tenant}/${chunk.id}`;
+    if (this.isFullOfChunks && !this.#chunks.has(name)) return false;
+    this.#chunks.set(name, chunk);
     return true;
   }
 

@@ -1,6 +1,6 @@
 /** Collections and sweeps of many chunks, and the sweep guard (./sweep-guard.ts) after a restart. */
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { rmSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { ChunkInfo } from "#node/chunks/chunk-store.ts";
@@ -210,4 +210,42 @@ test("[SPACE-2] an upload from just before a restart is kept at first, even if t
   await Bun.sleep(2);
   expect(await collectorOf(tenant, true).sweepAll(tenant, SWEEP)).toMatchObject({ keptChunks: 1, freedChunks: 0 });
   expect(await collectorOf(tenant).sweepAll(tenant, SWEEP)).toMatchObject({ keptChunks: 0, freedChunks: 1 });
+});
+
+function fileOf(id: Uint8Array): string {
+  return join(node.dataDir, "tenants/acme/chunks", id.toHex().slice(0, 2), id.toHex());
+}
+
+test("[SPACE-17] a sweep reports a lost chunk of a closed namespace, until it is back or unreferenced", async () => {
+  const tenant = await node.node.tenant("acme");
+  const { collector, protection } = node.node.maintenance;
+  const [first, second] = IDS;
+  const content = readFileSync(fileOf(first));
+  await tenant.chunkIndex.refresh();
+  for (const { shard } of tenant.namespaces()) await shard.evict();
+  for (const id of [first, second]) rmSync(fileOf(id));
+  const sweep = async () => {
+    await collector.sweepAll(tenant, SWEEP);
+    return [collector.lossOf(tenant), protection.problems];
+  };
+  const problem = expect.stringContaining("chunks are corrupt or missing");
+  expect(await sweep()).toEqual([expect.stringContaining("lost 2 chunks of tenant acme"), [problem]]);
+  writeFileSync(fileOf(first), content);
+  expect(await sweep()).toEqual([expect.stringContaining("lost 1 chunk of"), [problem]]);
+  const client = await node.client("acme");
+  await client.call("commit", { ns: "data", delta: makeDelta(1, { deletePrefixes: [inodePrefix(5)] }) });
+  expect(await sweep()).toEqual([null, []]);
+});
+
+test("[SPACE-17] a listing that lacks stored chunks is no loss, and a complete one costs no read", async () => {
+  const tenant = await restart();
+  const collector = collectorOf(tenant);
+  using reads = spyOn(tenant.chunks, "verify");
+  await collector.sweepAll(tenant, SWEEP);
+  expect(reads).not.toHaveBeenCalled();
+  using _lagging = spyOn(tenant.chunks, "listPart").mockImplementation(async function* () {
+    yield [];
+  });
+  await collector.sweepAll(tenant, SWEEP);
+  expect([collector.lossOf(tenant), reads.mock.calls.length]).toEqual([null, IDS.length]);
 });

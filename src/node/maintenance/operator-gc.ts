@@ -18,6 +18,8 @@ export interface TenantSwept {
   readonly report: GcReport;
   /** Why nothing was deleted: the report is then that of a dry run. */
   readonly objection: string | null;
+  /** One line on the referenced chunks that the store lacks. */
+  readonly loss: string | null;
 }
 
 /** @throws NodeError */
@@ -33,7 +35,7 @@ export async function sweepForOperator(
     const isForced = force && (forced ?? tenant.name) === tenant.name;
     const objection = dryRun || isForced ? null : await collector.checkComplete(tenant, graceMs);
     const report = await collector.sweepAll(tenant, { graceMs, dryRun: dryRun || objection !== null, force: isForced });
-    swept.push({ tenant: tenant.name, report, objection });
+    swept.push({ tenant: tenant.name, report, objection, loss: collector.lossOf(tenant) });
   }
   return swept;
 }

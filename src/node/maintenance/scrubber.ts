@@ -19,6 +19,7 @@ import { type Findings, type ShardName, savedFindingsSchema } from "#node/health
 import { nodeCounts } from "#node/health/node-counts.ts";
 import type { ScrubPosition, ScrubStep } from "#node/metadata/engine.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
+import { faultOf, reportFault } from "./chunk-faults.ts";
 
 const RATE_DEFAULT_BYTES = 10 * MIB;
 const ROUND_INTERVAL_MS = 7 * 24 * 3_600_000;
@@ -269,11 +270,7 @@ export class Scrubber {
     if (fault === null) return;
     this.#state.damagedChunks++;
     this.#count();
-    if (fault.isReferenced && !this.#options.findings.addChunk({ tenant: tenant.name, id: id.toHex() })) return;
-    this.#options.logger.error(
-      { tenant: tenant.name, chunk: id.toHex(), damage: fault.damage },
-      "a stored chunk is corrupt or missing; kiseki fsck --data lists the affected files",
-    );
+    reportFault(tenant, id, fault, this.#options.findings, this.#options.logger);
   }
 
   async #recheck(): Promise<void> {
@@ -341,16 +338,6 @@ function onCodes<T>(codes: readonly NodeError["code"][], result: T): (error: unk
     if (error instanceof NodeError && codes.includes(error.code)) return result;
     throw error;
   };
-}
-
-/** A chunk's fault, or null if the chunk is intact, or was deleted rightly. */
-async function faultOf(tenant: Tenant, id: Uint8Array): Promise<{ damage: string; isReferenced: boolean } | null> {
-  const damage = (await tenant.chunks.exists(id)) ? await tenant.chunks.verify(id) : "it is missing";
-  if (damage === null) return null;
-  const isReferenced = await tenant.references([id], 0).then(({ referenced }) => referenced.size > 0, onCodes(["damaged"], true));
-  // Read it again: it may have been deleted and uploaded meanwhile.
-  const isFaulty = (await tenant.chunks.exists(id)) ? (await tenant.chunks.verify(id)) !== null : isReferenced;
-  return isFaulty ? { damage, isReferenced } : null;
 }
 
 function newRound(begun: Date, ended: Date | null): ScrubState {

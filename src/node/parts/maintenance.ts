@@ -55,6 +55,7 @@ export class MaintenancePart {
       logger,
       member.routing,
       safeguards,
+      findings,
     );
     this.spare = new SpareSpace(tenants, this.collector);
     this.protection = new Protection({

@@ -25,8 +25,12 @@ export class FingerprintTable {
   readonly #seed = crypto.getRandomValues(new BigUint64Array(1))[0];
   readonly #parts = new Map<number | undefined, Block[]>();
 
+  fingerprintOf(id: Uint8Array): number {
+    return Number(Bun.hash.xxHash64(id, this.#seed) & HASH_MASK);
+  }
+
   #entryOf(id: Uint8Array, slot: number): number {
-    return Number(Bun.hash.xxHash64(id, this.#seed) & HASH_MASK) * SLOTS + slot;
+    return this.fingerprintOf(id) * SLOTS + slot;
   }
 
   /** @returns whether the entry is new */
@@ -57,6 +61,12 @@ export class FingerprintTable {
         yield slot;
       }
     }
+  }
+
+  /** Yields the slots of a part's entries whose fingerprints `known` lacks, one block in each step. */
+  *slotsBeyond(part: number, known: Pick<ReadonlySet<number>, "has">): Generator<number[]> {
+    for (const block of this.#parts.get(part) ?? [])
+      yield block.filter((entry) => !known.has(Math.floor(entry / SLOTS))).map((entry) => entry % SLOTS);
   }
 
   /** Removes the entries of these slots, one block in each step, and yields their number. Other slots may grow between the steps. */
