@@ -19,7 +19,11 @@ test.concurrent.each(["drain", "stop"])(
   "[CLUSTER-6] a %s during a deletion leaves no mark in etcd, and no notice in the store",
   async (step) => {
     using s3 = new ScriptedS3();
-    const cluster = await TestCluster.start({ names: ["a", "b"], init: [...s3.args, "--lease", "30s"], serve: () => ["--gc-grace", "1s"] });
+    const cluster = await TestCluster.start({
+      names: ["a", "b"],
+      init: [...s3.args, "--lease", "30s"],
+      serve: () => ["--gc-grace", "1s", "--metadata-backup-interval", "0"],
+    });
     const begun = Promise.withResolvers<void>();
     s3.rule = (request) =>
       deletesChunks(request) ? begun.promise.then(() => Bun.sleep(DELETION_MS)).then(() => s3.bucket.execute(request)) : undefined;

@@ -7,7 +7,8 @@ import { KISEKI, runOk, TestMount, type TestNode, tempDirectory } from "../suppo
 export const FILE_BYTES = 200_000;
 const CONTENTS = 24;
 const NAMESPACES = ["default", "proj"];
-export const GC_SOON = ["--gc-grace", "1s"];
+/** A metadata backup would keep the garbage until the next one. */
+export const GC_SOON = ["--gc-grace", "1s", "--metadata-backup-interval", "0"];
 
 export type Site = TestCluster | TestNode;
 

@@ -15,7 +15,7 @@ import { SimProcess, scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
 import { isStoreOutage, S3_OPTIONS } from "./store/simulated-s3.ts";
 import type { Topology } from "./topology.ts";
-import { EVERY_MOUNT, type World } from "./world.ts";
+import { BACKUPS, EVERY_MOUNT, type World } from "./world.ts";
 
 const HOST = "node";
 const PORT = 7000;
@@ -55,7 +55,7 @@ export class SingleNode implements Topology {
     const options = { dataDir: this.#disk.directory, host: HOST, port: PORT, version: VERSION, gcGraceMs: this.#gcGraceMs };
     try {
       const node = await process.run(() =>
-        StorageNode.start({ ...options, ...this.#store, ...this.#servers, transport: network, logger: history.logger(HOST) }),
+        StorageNode.start({ ...options, ...BACKUPS, ...this.#store, ...this.#servers, transport: network, logger: history.logger(HOST) }),
       );
       this.#running = { process, node };
     } catch (error) {

@@ -12,6 +12,8 @@ import type { Site } from "./site.ts";
 import { Wiretap } from "./wiretap.ts";
 
 export const EVERY_MOUNT = null;
+/** Garbage waits for the next metadata backup, which must come before the checks for leaks give up. */
+export const BACKUPS = { metadataBackupIntervalMs: 60_000 };
 export const OPERATOR_HOST = "operator";
 /** A disturbance shorter than this ends no lease of 5 s: the last heartbeat is at most 1.7 s old, and reconnecting takes up to 2 s. */
 const HARMLESS_MS = 1_000;

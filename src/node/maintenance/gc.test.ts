@@ -249,3 +249,26 @@ test("[SPACE-17] a listing that lacks stored chunks is no loss, and a complete o
   await collector.sweepAll(tenant, SWEEP);
   expect([collector.lossOf(tenant), reads.mock.calls.length]).toEqual([null, IDS.length]);
 });
+
+test("[SPACE-17] a node sweeps a tenant 10 minutes after it has become its owner", async () => {
+  const tenant = await restart();
+  rmSync(fileOf(IDS[0]));
+  const tenants = new Map<string, Tenant>();
+  const collector = new GarbageCollector(tenants, 0, null, SILENT);
+  using collections = spyOn(collector, "collect");
+  const now = performance.now.bind(performance);
+  let aheadMs = 0;
+  using _clock = spyOn(performance, "now").mockImplementation(() => now() + aheadMs);
+  const pass = async (ms: number): Promise<void> => {
+    aheadMs += ms;
+    collections.mockClear();
+    await until(() => collections.mock.calls.length > 2);
+  };
+  collector.start();
+  await pass(600_000);
+  tenants.set(tenant.name, tenant);
+  await pass(0);
+  await pass(600_000);
+  await until(() => collector.lossOf(tenant) !== null, "the sweep");
+  await collector.stop();
+});

@@ -12,7 +12,7 @@ import { stream } from "../runtime/random.ts";
 import { SimProcess } from "../runtime/scheduler.ts";
 import { sleep } from "../runtime/time.ts";
 import { isStoreOutage, S3_CHUNKS, S3_OPTIONS } from "../store/simulated-s3.ts";
-import type { World } from "../world.ts";
+import { BACKUPS, type World } from "../world.ts";
 
 const PORT = 7000;
 /** After a start that failed because etcd or the store was away. */
@@ -71,6 +71,7 @@ export class SimulatedNode {
         const node = await process.run(() =>
           StorageNode.start({
             ...options,
+            ...BACKUPS,
             ...(this.#file.chunks === S3_CHUNKS ? S3_OPTIONS : {}),
             ...this.#servers,
             transport: network,
