@@ -3,6 +3,7 @@
  *
  * URLs have path style, except for Amazon buckets without a dot in their name. A redirect never leads from HTTPS to HTTP.
  */
+import { partition } from "@aws-sdk/core/client";
 import { isRemoteHttp } from "#common/config/loopback.ts";
 
 export interface S3Bucket {
@@ -19,7 +20,7 @@ const REDIRECT_STATUSES = new Set([301, 302, 307, 308]);
 /** The bucket's URL, which ends with a slash. */
 export function bucketUrl({ bucket, endpoint, region }: S3Bucket): string {
   if (endpoint !== null) return `${endpoint.replace(/\/+$/, "")}/${bucket}/`;
-  const host = `s3.${region}.amazonaws.com${region.startsWith("cn-") ? ".cn" : ""}`;
+  const host = `s3.${region}.${partition(region).dnsSuffix}`;
   return DNS_LABEL.test(bucket) ? `https://${bucket}.${host}/` : `https://${host}/${bucket}/`;
 }
 

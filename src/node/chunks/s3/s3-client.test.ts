@@ -75,6 +75,12 @@ test("a bucket whose name is not a DNS label is addressed by path on Amazon S3",
   expect(url("data")).toBe("https://data.s3.eu-west-1.amazonaws.com/");
   expect(url("data.example.org")).toBe("https://s3.eu-west-1.amazonaws.com/data.example.org/");
   expect(url("data", "cn-north-1")).toBe("https://data.s3.cn-north-1.amazonaws.com.cn/");
+  expect(url("data", "eusc-de-east-1")).toBe("https://data.s3.eusc-de-east-1.amazonaws.eu/");
+  expect(url("data", "us-gov-west-1")).toBe("https://data.s3.us-gov-west-1.amazonaws.com/");
+  expect(url("data", "us-iso-east-1")).toBe("https://data.s3.us-iso-east-1.c2s.ic.gov/");
+  expect(url("data", "us-isob-east-1")).toBe("https://data.s3.us-isob-east-1.sc2s.sgov.gov/");
+  expect(url("data", "eu-isoe-west-1")).toBe("https://data.s3.eu-isoe-west-1.cloud.adc-e.uk/");
+  expect(url("a.b", "us-isof-south-1")).toBe("https://s3.us-isof-south-1.csp.hci.ic.gov/a.b/");
 });
 
 test("a proxy's 404 page does not mean that a chunk is missing", async () => {
