@@ -154,3 +154,38 @@ test("[CLUSTER-21] init and status mention an old etcd, and succeed", async () =
   expect(/(?<=^kiseki: note: ).*/m.exec(stderr)?.[0] ?? null).toBe(notice);
   expect(/^etcd .*/m.exec(await runOk(KISEKI, ["cluster", "status", "--cluster", file]))?.[0] ?? null).toBe(notice);
 });
+
+test("[CLUSTER-21] a new cluster refuses an etcd member that admits anonymous clients; a running one serves, and its status fails", async () => {
+  const machine = await Machine.start();
+  const [one, two] = ["https://n1:2379", "https://n2:2379"];
+  const peers = "n1=http://127.0.0.11:2380,n2=http://127.0.0.12:2380";
+  const start = (n: number, more = "") => `etcd --name n${n} --data-dir /srv/etcd${n} --unsafe-no-fsync --initial-cluster ${peers} \
+    --{listen,initial-advertise}-peer-urls=http://127.0.0.1${n}:2380 --{listen,advertise}-client-urls=https://127.0.0.1${n}:2379 \
+    --cert-file etcd.pem --key-file etcd.key ${more} 2> /dev/null &`;
+  const etcdctl = `etcdctl --endpoints ${two} --cacert ca.pem`;
+  await machine.run(`ln -s ${KISEKI} /usr/local/bin/kiseki; echo secret > password
+    new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    $new -subj /CN=ca -keyout ca.key -out ca.pem
+    $new -subj /CN=etcd -keyout etcd.key -out etcd.pem -CA ca.pem -CAkey ca.key -addext subjectAltName=DNS:n1,DNS:n2,IP:127.0.0.12
+    ${start(1, "--client-cert-auth --trusted-ca-file ca.pem")} ${start(2)}
+    repeat ${etcdctl} endpoint health`);
+  const initWith = (endpoints: string, file: string, more = "") =>
+    `kiseki cluster init --etcd ${endpoints} --etcd-ca ca.pem --etcd-cert etcd.pem --etcd-key etcd.key --chunks /srv/${file} --lease 10s --out ${file} ${more}`;
+  const serve = (file: string, n: number) => `kiseki serve --cluster ${file} --node-id n${n} --data-dir /srv/n${n} --listen n${n}:9100`;
+  const login = "--etcd-user root --etcd-password-file password";
+  const open = `kiseki: etcd at ${two} admits clients without authentication`;
+  for (const more of ["", login]) expect(await machine.run(initWith(`${one},${two}`, "refused", more), 2)).toStartWith(open);
+  await machine.run(`test ! -e refused && ${initWith("https://127.0.0.12:2379", "loopback")}`);
+
+  await machine.run(initWith(`${one},${two}`, "allowed", "--insecure-etcd"));
+  await machine.run("(umask 077; sed 's/#insecure//' allowed > earlier)");
+  expect(await machine.run(serve("earlier", 1), 2)).toStartWith(open);
+  await machine.run(`serve ${serve("allowed", 1)} && repeat kiseki cluster status --cluster allowed`);
+  await machine.run(`serve ${serve("earlier", 2)}`);
+  expect(await machine.run("kiseki cluster status --cluster earlier", 1)).toContain(open);
+  await machine.run("kiseki tenant create t --ca /srv/n2/pki --out t.json");
+  await machine.run("repeat eval 'kiseki status --data-dir /srv/n2 | grep \"without authentication\"'");
+
+  await machine.run(`${etcdctl} user add root:secret && ${etcdctl} user grant-role root root; ${etcdctl} auth enable`);
+  await machine.run(initWith(two, "protected", login));
+});

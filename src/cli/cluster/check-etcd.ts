@@ -1,10 +1,11 @@
 /** Tries the etcd of a new cluster file, and explains a failure in terms of the options of `kiseki cluster init`. */
+import { discard } from "#common/discard.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
 import { isAccessDenied } from "#node/cluster/etcd/grpc.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
-import { oldEtcdNotice, separateEtcdsProblem } from "#node/cluster/status/etcd-setup.ts";
+import { type EtcdStatuses, oldEtcdNotice, separateEtcdsProblem, unsafeEtcdProblems } from "#node/cluster/status/etcd-setup.ts";
 
 /** Translates the message of the resolver, the socket or the TLS library into a cause and its remedy. */
 function explain(message: string, endpoint: string, { ca, cert, key }: ClusterFile["etcd"]): string {
@@ -34,15 +35,27 @@ function explain(message: string, endpoint: string, { ca, cert, key }: ClusterFi
   return `${reported}; check that this is etcd's client port, and that the certificates match`;
 }
 
-/** @throws CommandError if the endpoints belong to separate etcds, on which the nodes would not see each other's changes */
-export async function requireOneEtcd(file: ClusterFile): Promise<void> {
-  const problem = await separateEtcdsProblem(file);
-  if (problem !== null) throw new CommandError(ExitStatus.failure, problem);
+/**
+ * Returns the members' statuses. An etcd that already has the cluster passes although it is unsafe, so that nodes can still be replaced.
+ * @throws CommandError if etcd is unsafe, or the endpoints belong to separate etcds, on which the nodes would not see each other's changes
+ */
+export async function requireOneEtcd(file: ClusterFile, optOut?: string): Promise<EtcdStatuses> {
+  const client = etcdOf(file);
+  try {
+    const [separate, statuses] = await Promise.all([separateEtcdsProblem(file), client.statuses()]);
+    if (separate !== null) throw new CommandError(ExitStatus.failure, separate);
+    const unsafe = unsafeEtcdProblems(statuses, optOut);
+    if (unsafe.length === 0 || (await client.get(prefixOf(file) + Key.format()).catch(discard))) return statuses;
+    // An open etcd has the exit status of http://.
+    throw new CommandError(statuses.some(({ isOpen }) => isOpen) ? ExitStatus.usage : ExitStatus.failure, unsafe.join("; "));
+  } finally {
+    client.close();
+  }
 }
 
 /**
  * Returns warnings about an etcd that works in part, and a notice if its version is old.
- * @throws CommandError when no member responds, the members are not of one etcd, or etcd denies access to the cluster's keys
+ * @throws CommandError when no member responds, as requireOneEtcd does, or when etcd denies access to the cluster's keys
  */
 export async function checkEtcd(file: ClusterFile): Promise<{ warnings: string[]; notice: string | null }> {
   const { endpoints } = file.etcd;
@@ -63,7 +76,7 @@ export async function checkEtcd(file: ClusterFile): Promise<{ warnings: string[]
       // Other failures, such as an election, may pass before a node starts.
       problems.push(`etcd serves no reads (${messageOf(error)}); nodes wait until its members have a quorum`);
     });
-    const [statuses] = await Promise.all([client.statuses(), requireOneEtcd(file)]);
+    const statuses = await requireOneEtcd(file, "give --insecure-etcd");
     return { warnings: problems, notice: oldEtcdNotice(statuses.map(({ status }) => status?.version ?? null)) };
   } finally {
     client.close();

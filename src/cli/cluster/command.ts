@@ -24,7 +24,7 @@ export function registerCluster(program: Command): void {
     .option("--etcd-key <file>", "private key of --etcd-cert")
     .option("--etcd-user <name>", "etcd user (default: the common name of --etcd-cert)")
     .option("--etcd-password-file <file>", "file whose first line is the password of --etcd-user")
-    .option("--insecure-etcd", "allow http:// endpoints on other hosts")
+    .option("--insecure-etcd", "allow endpoints on other hosts that use http://, or do not authenticate clients")
     .requiredOption("--chunks <place>", "chunk store: rados://POOL/NAMESPACE, s3://BUCKET/PREFIX, or a directory that all nodes share");
   withCaOptions(
     withStoreOptions(init, { isForAllNodes: true }),

@@ -2,13 +2,14 @@
 import { resolve } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { CHUNKS_EXPECTED } from "#common/config/chunks-place.ts";
-import { isRemoteHttp } from "#common/config/loopback.ts";
+import { isRemoteHttp, isRemoteHttps } from "#common/config/loopback.ts";
 import { readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
 import { parseSeconds } from "#common/config/syntax/units.ts";
 import { newCluster, readCluster } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { type ClusterFile, clusterFileSchema } from "#node/cluster/cluster-file.ts";
+import { INSECURE_SUFFIX } from "#node/cluster/etcd/messages.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
@@ -66,7 +67,7 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
     cluster,
     instance: crypto.getRandomValues(new Uint8Array(INSTANCE_ID_BYTES)).toHex(),
     etcd: {
-      endpoints: options.etcd.split(","),
+      endpoints: options.etcd.split(",").map((url) => (options.insecureEtcd === true && isRemoteHttps(url) ? url + INSECURE_SUFFIX : url)),
       ca: textOf("--etcd-ca", options.etcdCa),
       cert: textOf("--etcd-cert", options.etcdCert),
       key: textOf("--etcd-key", options.etcdKey),

@@ -3,6 +3,7 @@
  * encodes a call, grpc.ts sends it, and watch-stream.ts carries the watches. etcd_pb.ts is generated from etcd.proto.
  */
 
+import { isRemoteHttps } from "#common/config/loopback.ts";
 import { discard } from "#common/discard.ts";
 import {
   decodeAlarms,
@@ -22,6 +23,7 @@ import {
 } from "./codec.ts";
 import {
   callOnce,
+  DEADLINE_EXCEEDED,
   type EtcdTls,
   FAILED_PRECONDITION,
   type GrpcChannel,
@@ -41,6 +43,7 @@ import {
   type Compare,
   type EtcdStatus,
   endOfPrefix,
+  INSECURE_SUFFIX,
   type KeyValue,
   type RangeOptions,
   type RangePage,
@@ -76,6 +79,10 @@ const PAGE_KEYS = 256;
 const INDEX_PASSES = 16;
 /** A quota changes only when its member restarts, and reading it costs the member all its metrics. */
 const QUOTA_CACHE_MS = 60_000;
+/** A member logs a warning for each client that it rejects, so one that has done so is left alone for this long. */
+const PROTECTED_CACHE_MS = 600_000;
+/** A key where the clusters have theirs. It need not exist. */
+const PROBE_KEY = "kiseki/";
 /** Statuses by which a healthy member refuses. */
 const REFUSALS: readonly number[] = [INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION, OUT_OF_RANGE];
 const RANGE = "/etcdserverpb.KV/Range";
@@ -109,6 +116,8 @@ export class EtcdClient {
   /** etcd's revision at the last keep-alive. */
   #committed = 0;
   readonly #quotas = new Map<string, { bytes: number; untilMs: number }>();
+  /** The performance.now() until which each member counts as protected from anonymous clients. */
+  readonly #protectedUntilMs = new Map<string, number>();
 
   constructor(settings: EtcdSettings) {
     this.#settings = settings;
@@ -391,12 +400,33 @@ export class EtcdClient {
     return bytes;
   }
 
+  /**
+   * Whether a member serves a client that has neither a certificate nor a password. Loopback and endpoints with INSECURE_SUFFIX are exempt.
+   * So is http://, which `kiseki cluster init` accepts for another host only with --insecure-etcd.
+   */
+  async #isOpen(url: string): Promise<boolean> {
+    if (!isRemoteHttps(url) || url.endsWith(INSECURE_SUFFIX) || performance.now() < (this.#protectedUntilMs.get(url) ?? 0)) return false;
+    const connection = etcdNetwork.connect(url, { ca: this.#settings.tls?.ca });
+    try {
+      const request = encodeRange(PROBE_KEY, undefined, { limit: 1, keysOnly: true, serializable: true });
+      await callOnce(connection, { path: RANGE, request, timeoutMs: CALL_TIMEOUT_MS });
+      return true;
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      if (error.status !== DEADLINE_EXCEEDED) this.#protectedUntilMs.set(url, performance.now() + PROTECTED_CACHE_MS);
+      return false;
+    } finally {
+      connection.close();
+    }
+  }
+
   /** The status of each endpoint; null if it does not respond. */
-  async statuses(): Promise<{ endpoint: string; status: EtcdStatus | null }[]> {
+  async statuses(): Promise<{ endpoint: string; status: EtcdStatus | null; isOpen: boolean }[]> {
     return await Promise.all(
       this.#settings.endpoints.map(async (endpoint) => {
         const status = await this.#status(endpoint);
-        return { endpoint, status: status && { ...status, quotaBytes: status.quotaBytes ?? (await this.#quota(endpoint)) } };
+        const isOpen = status !== null && (await this.#isOpen(endpoint));
+        return { endpoint, isOpen, status: status && { ...status, quotaBytes: status.quotaBytes ?? (await this.#quota(endpoint)) } };
       }),
     );
   }

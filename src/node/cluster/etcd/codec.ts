@@ -37,13 +37,14 @@ const NO_ENTRY = create(wire.EntrySchema);
 export function encodeRange(
   key: string,
   end: string | undefined,
-  { limit, revision = 0, keysOnly = false, since = 0 }: RangeOptions,
+  { limit, revision = 0, keysOnly = false, serializable = false, since = 0 }: RangeOptions,
 ): Uint8Array {
   return encode(wire.RangeRequestSchema, {
     ...keyRange(key, end),
     limit: BigInt(limit),
     revision: BigInt(revision),
     keysOnly,
+    serializable,
     minModRevision: BigInt(since),
   });
 }

@@ -34,6 +34,8 @@ export interface RangeOptions {
   /** The revision to read; 0 is the current one. */
   readonly revision?: number;
   readonly keysOnly?: boolean;
+  /** The result may be stale, and needs no quorum. */
+  readonly serializable?: boolean;
   /** Selects keys written at or after this revision. etcd then reads the whole range, whatever the limit. */
   readonly since?: number;
 }
@@ -68,6 +70,12 @@ export interface WatchResponse {
   readonly fragment: boolean;
   readonly events: KeyEvent[];
 }
+
+/**
+ * Ends an endpoint whose member may admit anonymous clients. It is a URL fragment, which connections ignore, because 0.10.0 refuses a
+ * cluster file with an unknown field.
+ */
+export const INSECURE_SUFFIX = "#insecure";
 
 export interface EtcdStatus {
   /** The member's version. It is null, like `bytes`, if the member runs but denies its status to this user. */

@@ -1,12 +1,21 @@
 /** Finds mistakes in the set-up of etcd that leave each of its members healthy. */
 import { isAtLeast } from "#common/process/system/kernel-features.ts";
 import { type ClusterFile, etcdOf } from "../cluster-file.ts";
+import type { EtcdClient } from "../etcd/client.ts";
 import { GrpcError, NOT_FOUND } from "../etcd/grpc.ts";
+import { INSECURE_SUFFIX } from "../etcd/messages.ts";
+
+export type EtcdStatuses = Awaited<ReturnType<EtcdClient["statuses"]>>;
 
 /** The lease of a probe must not expire before its revocation, which takes at most one call's timeout. */
 const PROBE_LEASE_SECONDS = 60;
-/** The first release of each series that has no known way to stale reads, lost watch events or revoked leases. */
-const FIXED_RELEASES = ["3.4.42", "3.5.28", "3.6.9"];
+/**
+ * The first release of each maintained series whose changelog has all fixes for stale reads, lost watch events, revoked leases and
+ * unsynced data. The last of them syncs a defragmentation. 3.4 has ended without it.
+ */
+const FIXED_RELEASES = ["3.5.37", "3.6.18", "3.7.5"];
+/** A member of these releases that is killed under load can lose committed transactions, which the other members keep. */
+const CORRUPTING_RELEASES = /^3\.5\.[0-2](?!\d)/;
 
 /**
  * Whether `second` lacks a lease that `first` has granted. A revocation passes through Raft, so the result holds during an election too.
@@ -39,6 +48,18 @@ export async function separateEtcdsProblem(file: ClusterFile): Promise<string | 
   return `${[...separate].join(", ")} belong to separate etcds, not to one: join them, so that etcdctl member list shows all members at each (see docs/operate/FIRST-CLUSTER.md)`;
 }
 
+/** The problems for which a new cluster is refused. A running one only reports them. `optOut` tells how to accept an open etcd. */
+export function unsafeEtcdProblems(statuses: EtcdStatuses, optOut = `append ${INSECURE_SUFFIX} to its URL in the cluster file`): string[] {
+  return statuses.flatMap(({ endpoint, status, isOpen }) => [
+    ...(CORRUPTING_RELEASES.test(status?.version ?? "")
+      ? [`etcd ${status?.version} at ${endpoint} can corrupt data: upgrade it to at least ${FIXED_RELEASES[0]}`]
+      : []),
+    ...(isOpen
+      ? [`etcd at ${endpoint} admits clients without authentication: start it with --client-cert-auth and --trusted-ca-file, or ${optOut}`]
+      : []),
+  ]);
+}
+
 /** A notice of the members' versions that have known bugs, or null. A member that does not tell its version has null. */
 export function oldEtcdNotice(versions: readonly (string | null)[]): string | null {
   const isOld = (version: string): boolean => {
@@ -47,5 +68,5 @@ export function oldEtcdNotice(versions: readonly (string | null)[]): string | nu
   };
   const old = new Set(versions.filter((version) => version !== null).filter(isOld));
   if (old.size === 0) return null;
-  return `etcd ${[...old].join(", ")} has known bugs, such as stale reads: upgrade it to at least ${FIXED_RELEASES.join(" or ")}`;
+  return `etcd ${[...old].join(", ")} has known bugs, such as stale reads or unsynced data: upgrade it to at least ${FIXED_RELEASES.join(" or ")}`;
 }

@@ -9,7 +9,8 @@ import type { NodeLease } from "../membership/node-lease.ts";
 import type { Ownership } from "../membership/ownership.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
-import { type ClusterReport, describeCluster, type EtcdStatuses } from "./report.ts";
+import type { EtcdStatuses } from "./etcd-setup.ts";
+import { type ClusterReport, describeCluster } from "./report.ts";
 
 /** Replicas report their progress this often. */
 const SAMPLE_MS = 2_000;
