@@ -99,6 +99,8 @@ export type DelegateWrite = (id: Uint8Array, bytes: number, write: (turn: WriteT
 export type TakeMemory = (bytes: number) => Uint8Array;
 
 export interface ChunkStore {
+  /** A line for `kiseki status` while the tenant's own disk is not mounted. */
+  readonly problem?: string | null;
   /**
    * Resolves when the chunk is durable. An existing chunk is compared: see write-once.ts. `body` must not change meanwhile.
    * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.

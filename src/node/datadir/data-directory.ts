@@ -11,6 +11,7 @@
  *     DIR/quota-scopes.json                      which quotas leave snapshots out; see space/quota-scopes.ts
  *     DIR/chunks.json                            the chunks' object store, if any; see chunks/place-file.ts
  *     DIR/chunk-names.db                         deletions that this store may still execute; see chunks/fence/own-ledger.ts
+ *     DIR/chunk-disks/<tenant>                   the tenant's chunks have a disk of their own; see chunks/local/chunk-disk.ts
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
  *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
@@ -82,6 +83,9 @@ export class DataDirectory {
   }
   get chunkNames(): string {
     return join(this.path, "chunk-names.db");
+  }
+  get chunkDisks(): string {
+    return join(this.path, "chunk-disks");
   }
   get stores(): string {
     return join(this.path, "stores.json");

@@ -2,9 +2,11 @@
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
 import { DeletionFence, type FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
 import { DeletionNotices } from "#node/chunks/fence/deletion-notices.ts";
+import { ChunkDisk } from "#node/chunks/local/chunk-disk.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
 import { upgradeShards } from "#node/datadir/upgrade-shards.ts";
@@ -31,6 +33,25 @@ export async function openTenant(name: string, { chunks, ledgers }: FencedStores
   return tenant;
 }
 
+/** Whether any intact namespace of the tenant refers to a chunk. @throws NodeError */
+async function refersToChunks(engine: SqliteEngine, tenant: string): Promise<boolean> {
+  for (const namespace of engine.list(tenant)) {
+    const summary = await unlessCorrupt(async () => (await engine.open(tenant, namespace)).summary());
+    if (summary !== null && summary.totals.sums.chargedBytes > 0) return true;
+  }
+  return false;
+}
+
+/** @throws Error, one line, if the disk of the tenant's chunks is missing */
+async function requireChunks(directory: DataDirectory, engine: SqliteEngine, tenant: string): Promise<void> {
+  await new ChunkDisk(directory, tenant)
+    .requireChunks(() => refersToChunks(engine, tenant))
+    .catch((error: unknown) => {
+      // The command would add the advice for a failing disk to a NodeError.
+      throw error instanceof NodeError ? new Error(error.message, { cause: error }) : error;
+    });
+}
+
 /** Opens every tenant of a single node, except shredded ones. */
 export async function openTenants(
   directory: DataDirectory,
@@ -46,6 +67,7 @@ export async function openTenants(
     // An interrupted first contact created only the directory: treat the tenant as new.
     if (!existsSync(join(directory.tenants, name, "namespaces"))) continue;
     engine.cleanUp(name);
+    if (stores.chunks.records === undefined) await requireChunks(directory, engine, name);
     const tenant = await openTenant(name, stores, (store) => new Tenant(name, engine, store, settingsOf?.(name)));
     tenant.isUnmigrated = unmigrated.has(name);
     await tenant.load();
