@@ -58,7 +58,7 @@ test("[OUTAGE-4] with the CA: the name must be typed or --yes given; afterwards 
   const again = await shred("acme", "--ca", pki, "--yes");
   expect(again).toMatchObject({
     status: 0,
-    stdout: "kiseki: tenant acme was shredded before; if that command failed, its error says what was left to do\n",
+    stdout: "kiseki: tenant acme was shredded before; its data can no longer be decrypted\n",
   });
 
   for (const restart of [false, true]) {

@@ -16,6 +16,7 @@ import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.
 import { confirmName } from "../shared/output/confirm-name.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { TenantShredOptions } from "./options.ts";
+import { repeatShred } from "./repeat-shred.ts";
 
 /**
  * @param isTyped whether an option is on the command line. The credentials or CA must be, because a default could destroy a tenant by
@@ -42,7 +43,7 @@ export async function shredTenantCommand(
     });
   }
   const ownPki = options.ca === undefined || (await isOfOtherSite(options.ca, addrs)) ? null : resolve(options.ca);
-  const keys = await shred(addrs, tls);
+  const keys = await shred(addrs, tls).catch(withOwnRemedy);
   if (ownPki !== null) {
     try {
       recordShredded(ownPki, name);
@@ -52,11 +53,19 @@ export async function shredTenantCommand(
   }
   if (keys === null) {
     // A node refuses the tenant as soon as the keys are deleted, so its refusal does not prove that their remains are overwritten.
-    process.stdout.write(`kiseki: tenant ${name} was shredded before; if that command failed, its error says what was left to do\n`);
+    const rest = (await repeatShred(addrs, tls).catch(withOwnRemedy))
+      ? "its data can no longer be decrypted"
+      : "if that command failed, its error says what was left to do";
+    process.stdout.write(`kiseki: tenant ${name} was shredded before; ${rest}\n`);
     return;
   }
   const destroyed = keys === 0 ? "it had no key yet" : keys === 1 ? "its key is destroyed" : `its ${keys} keys are destroyed`;
   process.stdout.write(`kiseki: tenant ${name} is shredded: ${destroyed}, and its data can no longer be decrypted\n`);
+}
+
+/** A node names the remedy of a failed shred, so the general advice for an I/O error would mislead. */
+function withOwnRemedy(error: unknown): never {
+  throw error instanceof NodeError && error.code === "io" ? new CommandError(ExitStatus.failure, error.message, { cause: error }) : error;
 }
 
 async function identityOf(name: string, options: TenantShredOptions): Promise<TlsIdentity> {

@@ -26,6 +26,7 @@ export class Protection {
   readonly #options: ProtectionOptions;
   /** The metadata backups, or null if the chunks are in the data directory. */
   readonly #backups: MetadataBackups | null;
+  readonly #objects: MetadataObjects | null;
 
   /** The safeguards have admitted the node. */
   constructor(options: ProtectionOptions) {
@@ -40,6 +41,7 @@ export class Protection {
       shreddedTenants: options.database.shreddedTenants,
     };
     const instance = safeguards.witness === null ? options.database.instance : null;
+    this.#objects = objects;
     this.#backups =
       objects && new MetadataBackups({ ...options, database, instance, objects, permit: safeguards, term, requireComplete, intervalMs });
     if (this.#backups !== null && intervalMs > 0) collector.respectBackups(new EarlyBackups(this.#backups));
@@ -51,8 +53,8 @@ export class Protection {
   }
 
   get problems(): string[] {
-    const { safeguards, findings, collector, member, reserve } = this.#options;
-    const ofDisk = [reserve.problem].filter((problem) => problem !== null);
+    const { safeguards, findings, collector, member, reserve, tenants } = this.#options;
+    const ofDisk = [reserve.problem, ...tenants.values().map(({ chunks }) => chunks.problem ?? null)].filter((problem) => problem !== null);
     return [
       ...ofDisk,
       ...safeguards.problems,
@@ -99,9 +101,10 @@ export class Protection {
     return true;
   }
 
-  /** Completes a shred. null: there is no metadata backup. @throws NodeError "io" */
-  eraseKeys(tenant: string): Promise<void> | null {
-    return this.#backups?.eraseKeys(tenant) ?? null;
+  /** Completes a shred in the metadata backup, if there is one. @throws NodeError "io" */
+  async eraseKeys(tenant: string): Promise<void> {
+    await this.#backups?.eraseKeys(tenant);
+    await this.#objects?.eraseFormerKeys(tenant, () => this.#options.safeguards.confirm());
   }
 
   async stop(): Promise<void> {

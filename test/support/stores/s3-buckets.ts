@@ -64,6 +64,35 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       expect(Buffer.from(left.bytes).toString()).not.toMatch(/<Version>|<DeleteMarker>/);
     });
 
+    test("[BACKUP-10] the versions from before, during and after versioning are erased, and other objects keep theirs", async () => {
+      const client = await createBucket(server(), "shredded");
+      const objects = new S3Objects(client, "t/");
+      const put = async (content: string): Promise<void> => {
+        for (const name of ["tenant-a", "tenant-ab"]) await objects.put(name, Buffer.from(content), NO_TRAILER);
+      };
+      const erase = async (): Promise<number | undefined> => {
+        await objects.eraseFormer("tenant-a", async () => undefined);
+        const { bytes } = await client.send({ method: "GET", key: "", query: { versions: "" } });
+        return Buffer.from(bytes)
+          .toString()
+          .match(/<Version>/g)?.length;
+      };
+      await put("before");
+      expect(await erase()).toBe(1 + 1);
+      await client.send({ method: "PUT", key: "", query: { versioning: "" }, body: Buffer.from(VERSIONING) });
+      for (const content of ["first", "second"]) await put(content);
+      expect(await erase()).toBe(1 + 3);
+      await client.send({
+        method: "PUT",
+        key: "",
+        query: { versioning: "" },
+        body: Buffer.from(VERSIONING.replace("Enabled", "Suspended")),
+      });
+      await put("after");
+      expect(await erase()).toBe(1 + 3);
+      expect(Buffer.from((await objects.get("tenant-a", 0, 9))?.bytes ?? []).toString()).toBe("after");
+    });
+
     test("one request deletes several objects, and a versioned bucket keeps their versions", async () => {
       const client = await createBucket(server(), "batches");
       const body = Buffer.from(VERSIONING);
