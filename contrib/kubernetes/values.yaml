@@ -10,11 +10,11 @@ image:
 # HOST:PORT of your storage nodes, separated by commas. Give either this or storage.enabled.
 dataAddr: ""
 # The Secret whose key issuer.json has the output of `kiseki tenant issuer`. With storage.enabled, the storage node creates it.
-# Helm never changes or deletes it.
+# Helm never changes or deletes it. With storage.enabled, an admission policy refuses to delete it or its namespace.
 credentialsSecret: kiseki-credentials
 
 logLevel: info
-# Every port listens on this address. Use "[::]" in a cluster without IPv4.
+# The ports listen on this address. Use "[::]" in a cluster without IPv4.
 listenAddress: 0.0.0.0
 
 # Each key is the name of a StorageClass. Kubernetes allows no change of an existing class's parameters or reclaimPolicy.
@@ -61,8 +61,10 @@ plugin:
   inlineCacheMax: ""
   # Options of every new mount, such as cache_l1_max=512M. They override a volume's own.
   mountOptions: []
-  # A port of the machine, without authentication. 0 disables it.
+  # A port on the machine's loopback address, without authentication. 0 disables it.
   metricsPort: 9404
+  # true opens that port on listenAddress, to everyone who can reach the machine. The metrics name its volumes.
+  metricsExposed: false
   # Add about 400Mi for each volume that a machine mounts. Set no memory limit: exceeding it kills all mounts of the machine.
   resources:
     requests: { cpu: 100m, memory: 512Mi }
@@ -146,6 +148,6 @@ storage:
   extraVolumeMounts: []
 
 metrics:
-  # Creates a ServiceMonitor for the Prometheus Operator, with these labels.
+  # Creates a ServiceMonitor for the Prometheus Operator, with these labels. It implies plugin.metricsExposed.
   serviceMonitor: false
   labels: {}

@@ -66,6 +66,27 @@ test("the snapshotter, the ServiceMonitor, a registry and another kubelet direct
   expect(objects["DaemonSet/site-plugin"]).toMatchObject(pod({ containers: [{ args }], volumes }));
 });
 
+test("a plugin's metrics leave its machine only on request", async () => {
+  for (const [values, host] of [
+    ["logLevel=info", "127.0.0.1"],
+    ["plugin.metricsExposed=true", "0.0.0.0"],
+    ["metrics.serviceMonitor=true", "0.0.0.0"],
+  ]) {
+    const objects = await render(`${EXTERNAL},${values}`);
+    const plugin = JSON.stringify(objects["DaemonSet/site-plugin"]);
+    expect(plugin).toContain(`"--metrics=${host}:9404"`);
+    const isExposed = host !== "127.0.0.1";
+    expect(["Service/site-plugin-metrics" in objects, plugin.includes("prometheus.io/scrape")]).toEqual([isExposed, isExposed]);
+  }
+});
+
+test("a key that the chart creates has a guard, which outlasts the release", async () => {
+  const names = ["ValidatingAdmissionPolicy/site-key.storage", "ValidatingAdmissionPolicyBinding/site-key.storage"];
+  const objects = await render("storage.enabled=true,storage.machine=m");
+  for (const name of names) expect(objects[name]).toMatchObject({ metadata: { annotations: { "helm.sh/resource-policy": "keep" } } });
+  expect(await render(EXTERNAL)).not.toContainAnyKeys(names);
+});
+
 test("the limits of a machine reach its plugin", async () => {
   const argsWith = async (values: string): Promise<string> => JSON.stringify((await render(values))["DaemonSet/site-plugin"]);
   expect(await argsWith(EXTERNAL)).toContain('"--max-volumes=100","--max-inline-volumes=32","--log-level');

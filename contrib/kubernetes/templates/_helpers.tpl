@@ -68,6 +68,11 @@ seccompProfile: { type: RuntimeDefault }
 {{ .Release.Name }}-controller.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{/* Not empty if other machines may scrape the plugins. */}}
+{{- define "kiseki.pluginIsScraped" -}}
+{{- if and .Values.plugin.metricsPort (or .Values.plugin.metricsExposed .Values.metrics.serviceMonitor) }}true{{ end }}
+{{- end }}
+
 {{- define "kiseki.dataAddr" -}}
 {{- if eq .Values.storage.enabled (not (empty .Values.dataAddr)) }}
 {{- fail "set either dataAddr to the HOST:PORT of your storage nodes, or storage.enabled=true to run one in this cluster" }}

@@ -1,6 +1,6 @@
 {{- $services := dict "controller" (dict "name" "metrics" "port" 9403) }}
-{{- with .Values.plugin.metricsPort }}
-{{- $_ := set $services "plugin" (dict "name" "metrics" "port" .) }}
+{{- if include "kiseki.pluginIsScraped" . }}
+{{- $_ := set $services "plugin" (dict "name" "metrics" "port" .Values.plugin.metricsPort) }}
 {{- end }}
 {{- if .Values.storage.enabled }}
 {{- $_ := set $services "storage" (dict "name" "dashboard" "port" 9402) }}

@@ -1,5 +1,6 @@
 {{- $part := list . "plugin" }}
 {{- $plugin := .Values.plugin }}
+{{- $isScraped := not (empty (include "kiseki.pluginIsScraped" .)) }}
 {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $plugin.metricsPort) }}
 # It has no rights in the API. Its token tells the controller which machine asks for a grant.
 apiVersion: v1
@@ -17,7 +18,7 @@ spec:
   updateStrategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
-    metadata: {{- include "kiseki.podMetadata" (list . (ternary $scrape (dict) (not (empty $plugin.metricsPort))) "plugin") | nindent 6 }}
+    metadata: {{- include "kiseki.podMetadata" (list . (ternary $scrape (dict) $isScraped) "plugin") | nindent 6 }}
     spec:
       {{- include "kiseki.pod" (list . $plugin) | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-plugin
@@ -70,7 +71,7 @@ spec:
             - {{ join "," . | quote }}
             {{- end }}
             {{- if $plugin.metricsPort }}
-            - --metrics={{ .Values.listenAddress }}:{{ $plugin.metricsPort }}
+            - --metrics={{ ternary .Values.listenAddress "127.0.0.1" $isScraped }}:{{ $plugin.metricsPort }}
             {{- end }}
           env:
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }

@@ -8,6 +8,8 @@ import { runSection } from "../page.ts";
 import { provideRelease } from "../release.ts";
 import { cluster, clusterTest, field, inDriver, inPod, remove, start } from "../site.ts";
 
+const CURL_CANNOT_CONNECT = 7;
+
 export function installCases(): void {
   clusterTest("helm install and one claim give a volume that two machines share", async () => {
     await provideRelease(cluster.shared, { binary: KISEKI, version: VERSION });
@@ -20,15 +22,19 @@ export function installCases(): void {
     expect(await inPod("second", "cat /data/greeting")).toBe("hello");
   });
 
-  clusterTest("the controller, the plugins and the storage node serve metrics through their Services", async () => {
+  clusterTest("the controller and the storage node serve metrics through their Services, and a plugin only to its machine", async () => {
     const token = atob(await inDriver("get", "secret/kiseki-storage", "--output=jsonpath={.data.token}"));
-    const expected = { controller: "kiseki_csi_controller_leader 1", plugin: "kiseki_csi_volume_healthy{", storage: "kiseki_node_" };
+    const expected = { controller: "kiseki_csi_controller_leader 1", storage: "kiseki_node_" };
     for (const [component, text] of Object.entries(expected)) {
       const format = "--output=jsonpath={.items[0].endpoints[0].addresses[0]}:{.items[0].ports[0].port}";
       const address = await inDriver("get", "endpointslices", `--selector=kubernetes.io/service-name=kiseki-${component}-metrics`, format);
       const curl = ["curl", "--silent", "--show-error", "--fail", "--oauth2-bearer", token, `http://${address}/metrics`];
       expect(await cluster.control.ok(curl)).toContain(text);
     }
+    const scrape = (host: string): string[] => ["curl", "--silent", "--fail", `http://${host}:9404/metrics`];
+    expect(await cluster.workers.node1.ok(scrape("127.0.0.1"))).toContain("kiseki_csi_volume_healthy{");
+    const address = await field("node/node1", '.status.addresses[?(@.type=="InternalIP")].address');
+    expect(await cluster.control.run(scrape(address))).toMatchObject({ status: CURL_CANNOT_CONNECT });
     await eventually("the kubelet's volume stats", async () => {
       const metrics = await cluster.kubectl("get", "--raw", "/api/v1/nodes/node1/proxy/metrics");
       expect(Number(/^kubelet_volume_stats_capacity_bytes\{.*"results"\} (.*)/m.exec(metrics)?.[1])).toBe(10 * 2 ** 30);

@@ -36,6 +36,15 @@ async function install(values: string): Promise<void> {
   await cluster.control.ok(["helm", "install", "kiseki", CHART, "--namespace=kiseki", `--set=storage.enabled=true,${values}`]);
 }
 
+/** Deletes the namespace of an uninstalled driver, which the key's guard refuses until it is deleted itself. */
+export async function deleteDriverNamespace(): Promise<void> {
+  for (const object of ["namespace/kiseki", "secret/kiseki-credentials"])
+    await expect(inDriver("delete", object)).rejects.toThrow("has the only key");
+  await runSection(cluster.control, "Delete the key");
+  await eventually("the policy to end", () => cluster.kubectl("delete", "--dry-run=server", "namespace/kiseki"));
+  await cluster.kubectl("delete", TIMEOUT, "namespace/kiseki");
+}
+
 export function reinstallCases(): void {
   clusterTest("when the last pod has ended, no machine has a mount, a grant or cached data", async () => {
     await remove("pods", "--all");
@@ -68,7 +77,7 @@ export function reinstallCases(): void {
 
   clusterTest("the driver works with a storage node outside the cluster", async () => {
     const { control } = cluster;
-    await cluster.kubectl("delete", TIMEOUT, "namespace/kiseki");
+    await deleteDriverNamespace();
     await control.shell("rm issuer.json; mkdir /srv");
     control.start("kiseki", ["kiseki", "serve", "--data-dir=/srv/kiseki", "--chunk-servers=0"]);
     await eventually("the storage node", () => control.ok(["cat", "/srv/kiseki/listen"]));

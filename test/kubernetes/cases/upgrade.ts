@@ -9,6 +9,7 @@ import { runSection } from "../page.ts";
 import { provideRelease, type Release } from "../release.ts";
 import { asAdministrator, cluster, clusterTest, driverSettled, field, inPod, remove, start, TIMEOUT, volumeOf } from "../site.ts";
 import { Writer } from "../writer.ts";
+import { deleteDriverNamespace } from "./reinstall.ts";
 
 const RELEASED = { version: "0.4.0", commit: "01afa83" } as const;
 
@@ -59,7 +60,7 @@ export function upgradeCases(): void {
       await eventually(`no record on ${worker.name}`, async () => expect(await worker.shell("ls /run/kiseki-csi/csi")).toBe("locks"));
 
     await runSection(cluster.control, "Uninstall");
-    await cluster.kubectl("delete", TIMEOUT, "namespace/kiseki");
+    await deleteDriverNamespace();
     await cluster.workers.node1.shell("rm -r /var/lib/kiseki-storage issuer.json");
   });
 }
