@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { AccessMode, ControllerCall } from "#csi/grpc/csi_pb.ts";
 import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { failureText } from "../support/usage.ts";
 import { adminJson, asAdmin, issuerFileOf, TestController } from "./support/controller.ts";
 import { StallingProxy } from "./support/stalling-proxy.ts";
@@ -244,7 +244,7 @@ test("snapshots are created once, have unique names, and are listed in pages", a
   await expect(list({ startingToken: "7" })).rejects.toMatchObject(failure(Code.aborted));
 });
 
-test("[VOLUME-3] a read-only volume of a snapshot is no copy, and the snapshot stays until the last such volume is deleted", async () => {
+test("[VOLUME-3, SNAP-12] a read-only volume of a snapshot is no copy, and the snapshot stays until the last such volume is deleted", async () => {
   await csi.createVolume(request("pvc-source"));
   const snapshotId = (await csi.createSnapshot({ sourceVolumeId: "pvc-source", name: "shared" })).snapshot?.snapshotId ?? "";
   const ids = [`${snapshotId}#pvc-view1`, `${snapshotId}#pvc-view2`];
@@ -266,6 +266,9 @@ test("[VOLUME-3] a read-only volume of a snapshot is no copy, and the snapshot s
     await csi.deleteVolume({ volumeId });
     await csi.deleteVolume({ volumeId });
   }
+  const mount = await TestMount.mount(node, { namespace: "pvc-source", args: ["-o", "snapshot=csi.shared"] });
+  await expect(csi.deleteSnapshot({ snapshotId })).rejects.toMatchObject(failure(Code.failedPrecondition, "is mounted"));
+  await mount.unmount();
   expect((await csi.listSnapshots({ snapshotId })).entries).toHaveLength(1);
   await csi.deleteSnapshot({ snapshotId });
   expect((await csi.listSnapshots({ snapshotId })).entries).toEqual([]);
@@ -307,7 +310,7 @@ test("[VOLUME-4] a controller that was cut off during a copy cannot change the v
   await expectDataset("pvc-fenced");
   const only = tempDirectory("only-");
   writeFileSync(join(only, "result"), "of a pod");
-  await asAdmin(node, "sync", "--delete", only, "kiseki://pvc-fenced/");
+  await asAdmin(node, "sync", "--delete", "--force", only, "kiseki://pvc-fenced/");
   proxy.resume();
   await late;
   expect(await asAdmin(node, "ls", "kiseki://pvc-fenced/")).toBe("result\n");

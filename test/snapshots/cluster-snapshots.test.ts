@@ -95,8 +95,8 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   const reader = await TestMount.mount(cluster, { args: ["-o", "snapshot=imported"] });
   await owner.node.kill();
   await until(async () => ![null, owner.name].includes(await ownerName()), "a failover");
-  expect(JSON.parse(await snapshot("create", mount, "after-failover", "--keep", "1", "--json")).kept).toEqual([
-    { name: "imported", reasons: ["mounted"] },
+  await expect(snapshot("delete", mount, "imported")).rejects.toThrow("is mounted");
+  expect(JSON.parse(await snapshot("create", mount, "later", "--prefix", "l", "--keep", "1", "--json")).kept).toEqual([
     { name: "logged", reasons: expect.arrayContaining(["held", "granted"]) },
   ]);
   await reader.unmount();
@@ -115,6 +115,6 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   const recovered = await TestNode.start({ dataDir, args: ["--cluster", out, "--node-id", "r"] });
   await using old = await TestMount.mount({ ...cluster, addr: recovered.addr }, { args: ["-o", "snapshot=logged"] });
   expect(await treeOf(old)).toBe(logged);
-  expect(await snapshot("list", old)).toMatch(/^NAME.*\nlogged .* manual\nafter-failover .*\n$/);
+  expect(await snapshot("list", old)).toMatch(/^NAME.*\nlogged .* manual\nlater .*\n$/);
   expect(JSON.parse((await run(KISEKI, ["cluster", "status", "--cluster", out, "--json"])).stdout).format.current).toBe(6);
 });

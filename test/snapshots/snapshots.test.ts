@@ -74,13 +74,14 @@ test("[SNAP-3] a snapshot's data counts as used, and survives gc, a rewrite and 
   });
 });
 
-test("--keep deletes the oldest snapshots with the prefix, and bad input gets one line", async () => {
+test("[SNAP-11] --keep deletes the oldest snapshots of its series, and bad input gets one line", async () => {
   // The mount has a snapshot open, too.
   await sh(mount, "ls .kiseki/snapshots/v1/a");
   await snapshot("create", mount, "daily-b");
   expect(await snapshot("create", mount, "--prefix", "daily-")).toMatch(/^kiseki: created snapshot daily-\d{4}-\d\d-\d\dT\d{6}Z\n$/);
   const created = JSON.parse(await snapshot("create", mount, "daily-a", "--prefix", "daily-", "--keep", "2", "--json"));
   expect(created).toMatchObject({ name: "daily-a", deleted: ["daily-b"] });
+  expect(JSON.parse(await snapshot("create", mount, "--keep", "1", "--json"))).toMatchObject({ deleted: [], kept: [] });
   for (const [args, status, text] of [
     [["create", mount.path, "v1"], 1, "snapshot v1 exists"],
     [["create", mount.path, "a/b"], 2, "not a snapshot name"],
@@ -93,7 +94,7 @@ test("--keep deletes the oldest snapshots with the prefix, and bad input gets on
     expect(result.stderr.trimEnd()).not.toContain("\n");
     expect(result).toMatchObject({ status, stdout: "", stderr: expect.stringContaining(text) });
   }
-  expect(await names()).toEqual(["v1", expect.stringMatching(/^daily-\d/), "daily-a"]);
+  expect(await names()).toEqual(["v1", expect.stringMatching(/^daily-\d/), "daily-a", expect.stringMatching(/^\d/)]);
 });
 
 test("[SNAP-3] snapshots follow their namespace through rename, delete and undelete", async () => {
@@ -117,7 +118,7 @@ test("[SNAP-3] snapshots follow their namespace through rename, delete and undel
   expect(await node.stopAndVerify()).toMatchObject({ status: 0, stdout: expect.stringContaining(" 0 damages") });
 });
 
-test("[SNAP-4] deleting a snapshot frees its space, and its mount gets errors", async () => {
+test("[SNAP-4, SNAP-12] a mounted snapshot is deleted only with --force, which frees its space and gives its mount errors", async () => {
   allowWarnings("gone from the storage node");
   // After a restart, a node keeps recent uploads for ten minutes.
   await using fresh = await TestNode.start({ args: ["--gc-grace", "1s"] });
@@ -134,7 +135,11 @@ test("[SNAP-4] deleting a snapshot frees its space, and its mount gets errors", 
   const chunks = (): number =>
     readdirSync(join(fresh.dataDir, "tenants/t/chunks"), { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile()).length;
   expect(chunks()).toBeGreaterThan(0);
-  expect(await snapshot("delete", live, "v1")).toBe("kiseki: deleted snapshot v1\n");
+  expect(await kiseki(["snapshot", "delete", live.path, "v1"])).toMatchObject({
+    status: 1,
+    stderr: expect.stringMatching(/v1 is mounted.*--force/),
+  });
+  expect(await snapshot("delete", live, "v1", "--force")).toBe("kiseki: deleted snapshot v1\n");
   expect(await run("cat", [join(old.path, "large")])).toMatchObject({ status: 1, stdout: "" });
   await until(() => chunks() === 0, "the chunks to be collected");
   expect(await charged()).toBeLessThan(100_000);
@@ -162,6 +167,8 @@ test("[SNAP-6] kiseki quota shows the bytes that deleting all snapshots frees, a
   await using granted = await TestMount.mount({ addr: fresh.addr, credentials: async () => file });
   expect((await quota(granted.path)).perNamespace).toEqual(before.perNamespace);
 
+  // The grant is still valid, and does not protect the snapshot.
+  await granted.unmount();
   for (const name of ["v1", "v2"]) await runOk(KISEKI, ["snapshot", "delete", path, name]);
   const [{ bytes, snapshots }] = before.perNamespace;
   await until(async () => (await quota()).bytes.used === before.bytes.used - before.snapshots.bytes, "the space to be freed");

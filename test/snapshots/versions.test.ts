@@ -84,37 +84,37 @@ test("[SNAP-9, SNAP-10] without FUSE: import, snapshot, change, diff, restore, e
 test("[SNAP-7, SNAP-8] --keep skips the snapshots that are held, mounted or granted, and 0.3.0 cannot delete a held one", async () => {
   await using live = await TestMount.mount(node, { namespace: "holds" });
   await sh(live, "echo data > f");
-  for (const name of ["held", "mounted", "older", "granted", "browsed"]) await snapshot("create", live, name);
-  expect(await snapshot("hold", live, "held")).toBe("kiseki: snapshot held is held, by manual\n");
-  await connected("snapshot", "hold", "held", "--tag", "paper", "--namespace", "holds");
-  await grant("holds@granted");
-  await using mounted = await TestMount.mount(node, { namespace: "holds", args: ["-o", "snapshot=mounted"] });
-  await using older = await TestMount.mount(node, { namespace: "holds", args: ["-o", "snapshot=older"], binary: RELEASED });
-  await sh(live, "cat .kiseki/snapshots/browsed/f");
+  for (const name of ["s1", "s2", "s3", "s4", "s5"]) await snapshot("create", live, name);
+  expect(await snapshot("hold", live, "s1")).toBe("kiseki: snapshot s1 is held, by manual\n");
+  await connected("snapshot", "hold", "s1", "--tag", "paper", "--namespace", "holds");
+  await grant("holds@s4");
+  await using mounted = await TestMount.mount(node, { namespace: "holds", args: ["-o", "snapshot=s2"] });
+  await using older = await TestMount.mount(node, { namespace: "holds", args: ["-o", "snapshot=s3"], binary: RELEASED });
+  await sh(live, "cat .kiseki/snapshots/s5/f");
 
   await expectRefusal(["snapshot", "create", live.path, "--prefix", "", "--keep", "1"], 2, "--prefix is empty");
-  expect((await snapshot("create", live, "new", "--keep", "1")).trimEnd().split("\n")).toEqual([
-    "kiseki: created snapshot new",
-    "kiseki: kept snapshot held: it is held",
-    "kiseki: kept snapshot mounted: it is mounted",
-    "kiseki: kept snapshot older: it is mounted",
-    "kiseki: kept snapshot granted: it is named by a valid grant",
-    "kiseki: deleted snapshot browsed",
+  expect((await snapshot("create", live, "s6", "--keep", "1")).trimEnd().split("\n")).toEqual([
+    "kiseki: created snapshot s6",
+    "kiseki: kept snapshot s1: it is held",
+    "kiseki: kept snapshot s2: it is mounted",
+    "kiseki: kept snapshot s3: it is mounted",
+    "kiseki: kept snapshot s4: it is named by a valid grant",
+    "kiseki: deleted snapshot s5",
   ]);
-  expect(await snapshot("list", live)).toMatch(/^NAME +CREATED +INODES +HELD BY\nheld .* 2 +manual,paper\nmounted .* 2\n/);
-  await expectRefusal(["snapshot", "delete", live.path, "held"], 1, "is held");
-  await expectRefusal(["namespace", "delete", "holds", "--force", ...connection], 1, "snapshot held is held");
-  expect(await run(RELEASED, ["snapshot", "delete", live.path, "held"])).toMatchObject({
+  expect(await snapshot("list", live)).toMatch(/^NAME +CREATED +INODES +HELD BY\ns1 .* 2 +manual,paper\ns2 .* 2\n/);
+  await expectRefusal(["snapshot", "delete", live.path, "s1"], 1, "is held");
+  await expectRefusal(["namespace", "delete", "holds", "--force", ...connection], 1, "snapshot s1 is held");
+  expect(await run(RELEASED, ["snapshot", "delete", live.path, "s1"])).toMatchObject({
     status: 1,
     stderr: expect.stringContaining("is held"),
   });
 
-  expect(await snapshot("release", live, "held")).toBe("kiseki: snapshot held is still held, by paper\n");
-  await snapshot("release", live, "held", "--tag", "paper");
+  expect(await snapshot("release", live, "s1")).toBe("kiseki: snapshot s1 is still held, by paper\n");
+  await snapshot("release", live, "s1", "--tag", "paper");
   await Promise.all([mounted.unmount(), older.unmount()]);
-  expect(JSON.parse(await snapshot("create", live, "last", "--keep", "1", "--json"))).toMatchObject({
-    deleted: ["held", "mounted", "older", "new"],
-    kept: [{ name: "granted", reasons: ["granted"] }],
+  expect(JSON.parse(await snapshot("create", live, "s7", "--keep", "1", "--json"))).toMatchObject({
+    deleted: ["s1", "s2", "s3", "s6"],
+    kept: [{ name: "s4", reasons: ["granted"] }],
   });
 });
 

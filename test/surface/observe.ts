@@ -139,7 +139,8 @@ async function observeDatasets(): Promise<void> {
   await json("ls", `${tree} ${NODE}`);
   await json("ls", `kiseki:// ${NODE}`);
   for (const command of ["diff", "restore", "hold"]) await json(`snapshot ${command}`, `${tree} v1 ${NODE}`);
-  await json("snapshot create", `${root} --keep 1 ${NODE}`);
+  await ok(`snapshot create ${root} v2 ${NODE}`);
+  await json("snapshot create", `${root} v3 --keep 1 ${NODE}`);
   await json("snapshot list", `${root} ${NODE}`);
   await ok("tenant issuer t --ca data/pki --credentials t.json --label test --out issuer.json");
   const asIssuer = `--data-addr 127.0.0.1:${NODE_PORT} --credentials issuer.json`;

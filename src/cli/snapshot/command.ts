@@ -22,6 +22,11 @@ function argumentsOf(command: Command): string[] {
   return command.processedArgs.filter((argument) => argument !== undefined);
 }
 
+const CREATE_HELP = `
+Names that differ only in their final time or number are a series. With
+--prefix, the series has all names that begin with it, except the default names
+of a longer prefix.`;
+
 const DIFF_HELP = `
 Paths are relative to the given directory. A change names its fields: content,
 mode, owner, mtime, xattrs and flags. A directory's mtime does not count. Equal
@@ -50,9 +55,10 @@ export function registerSnapshot(program: Command): void {
       "Create a read-only snapshot of a whole namespace. It has every file that any mount has closed or synced, and copies no data.",
     )
     .argument("[name]", "default: the time in UTC, after any --prefix")
-    .option("--keep <n>", "then delete all but the newest n snapshots, except those that are held, mounted or granted")
-    .option("--prefix <text>", "--keep counts and deletes only snapshots whose names begin with this")
+    .option("--keep <n>", "then delete all but the newest n snapshots of its series, except those that are held, mounted or granted")
+    .option("--prefix <text>", "the start of the name, and of all names in its series")
     .option("--json", "print JSON")
+    .addHelpText("after", CREATE_HELP)
     .action(async () => (await import("./run.ts")).createSnapshotCommand(argumentsOf(create), create.opts()));
 
   const list = subcommand(snapshot, "list", WHOLE_NAMESPACE, ["/mnt/data", `--namespace datasets ${NODE}`]);
@@ -99,8 +105,9 @@ export function registerSnapshot(program: Command): void {
 
   const remove = subcommand(snapshot, "delete", WHOLE_NAMESPACE, ["/mnt/data v1", `v1 --namespace datasets ${NODE}`]);
   remove
-    .description("Delete a snapshot. The node frees its space in the background, and its mounts fail to read what they have not cached.")
+    .description("Delete a snapshot, unless it is mounted or held. The node frees its space in the background.")
     .argument("[name]", "the snapshot (required)")
+    .option("--force", "also delete a mounted snapshot; its mounts then fail to read what they have not cached")
     .option("--json", "print JSON")
     .action(async () => (await import("./run.ts")).deleteSnapshotCommand(argumentsOf(remove), remove.opts()));
 }

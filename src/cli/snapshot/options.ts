@@ -11,6 +11,10 @@ export interface CreateSnapshotOptions extends SnapshotOptions {
   readonly prefix?: string;
 }
 
+export interface DeleteSnapshotOptions extends SnapshotOptions {
+  readonly force?: boolean;
+}
+
 export interface HoldOptions extends SnapshotOptions {
   readonly tag: string;
 }
