@@ -37,9 +37,9 @@ test("[SYNC-7] bind mounts and links do not hide a local overlap, and no mount p
   await mountOther("out/inner", "--bind in/sub");
   for (const pair of ["bound in", "in bound/new", "links/f bound"])
     expect(await failure(`kiseki sync ${pair} --delete`), pair).toMatch(OVERLAP);
-  expect(await failure("kiseki sync in out --delete-before")).toMatch(/^1 .*out\/inner: this is the source/);
-  expect(await failure("kiseki sync out in --delete")).toMatch(/^1 .*out\/inner: this is the destination/);
-  expect(await failure("kiseki sync links out --delete")).toMatch(/^1 .*out\/inner: a mount point/);
+  expect(await failure("kiseki sync in out --delete-before --force")).toMatch(/^1 .*out\/inner: this is the source/);
+  expect(await failure("kiseki sync out in --delete --force")).toMatch(/^1 .*out\/inner: this is the destination/);
+  expect(await failure("kiseki sync links out --delete --force")).toMatch(/^1 .*out\/inner: a mount point/);
   expect(await sh("ls in/sub; cat in/sub/f out/old")).toBe("f\nonly\n");
 });
 
@@ -47,9 +47,39 @@ test("[SYNC-4] a source without files deletes only with --force, and too many de
   const { sh, failure } = await project(node);
   await sh("mkdir -p in/{lost+found,empty} out/d; touch in/lost+found/1 in/a.log out/d/{1,2}");
   expect(await failure("kiseki sync in out --delete-before --exclude '*.log'")).toMatch(/^1 .*no files to copy.*--force/);
-  expect(await failure("kiseki sync in out --delete --max-delete 2")).toMatch(/^1 .*--max-delete is 2, but 3 would/);
+  expect(await failure("kiseki sync in out --delete --max-delete 2 --force")).toMatch(/^1 .*--max-delete is 2, but 3 would/);
   expect(await sh("ls out/d")).toBe("1\n2\n");
   expect(await sh("kiseki sync in out --delete --max-delete 3 --exclude '*.log' --force")).toContain("3 deleted");
+});
+
+test("[SYNC-10] --delete refuses the parent of a copy, and shows the likely command", async () => {
+  const { name, sh, failure } = await project(node);
+  await sh(`mkdir -p sets/{cats/cats,dogs,owls} in; touch sets/{.,cats}/{README,LICENSE,labels} sets/{cats/{1,2},dogs/1,owls/1}
+    mv sets/cats in; kiseki sync sets $NS/sets; kiseki sync in $NS/in; cp -a sets before`);
+  const root = `kiseki://${name}`;
+  const pairs = [
+    ["in/cats", `${root}/sets`],
+    ["in/cats/", `${root}/sets/`],
+    [`${root}/in/cats`, "sets/"],
+    [`${root}/in/cats`, `${root}/sets`],
+  ] as const;
+  for (const [from, to] of pairs) {
+    const likely = `: kiseki sync --delete ${from} ${to.replace(/\/$/, "")}/cats\n`;
+    expect(await failure(`kiseki sync -a --delete ${from} ${to}`)).toEndWith(likely);
+  }
+  await sh("kiseki sync $NS/sets after; diff -r before after; diff -r before sets; kiseki sync in/cats sets/cats --delete");
+  expect(await failure("cd in/cats; kiseki sync . ../../sets --delete-before")).toMatch(/^1 .*--force.*sets\/cats\n$/);
+  // The same mistake without --delete has made the parent look like a copy.
+  expect(await failure("rmdir in/cats/cats; kiseki sync in/cats sets; kiseki sync in/cats sets --delete")).toMatch(/^1 .*such as cats/);
+  await sh("kiseki sync in/cats sets --delete --force; diff -r in/cats sets");
+});
+
+test("[SYNC-10] an ordinary mirror needs no --force", async () => {
+  const { sh } = await project(node);
+  await sh(`mkdir -p a/{a,b,c,d} out/lost+found same; touch a/{1..6} a/a/f
+    mirror() { for to in out same/a; do kiseki sync a $to --delete; diff -r a $to >&2; done; }
+    mirror; rm -r a/{c,d,3,4,5,6}; mirror; mv a/2 a/7; mirror; touch a/{10..20}; mirror
+    rm -r a/{1,7,1?,20}; mkdir a/{x,y,z}; kiseki sync a same/a --delete; diff -r a same/a`);
 });
 
 test("[SYNC-4] on a disk that ignores case, a renamed entry is replaced, and two names that collide are reported", async () => {
@@ -78,7 +108,7 @@ test("[TRASH-7] sync and restore use the trash that a mount has asked for, also 
 
 test("--exclude-from reads rsync's lists, also as Windows saves them", async () => {
   const { cwd, sh, failure } = await project(node);
-  await sh("mkdir -p in out/größe; touch in/f out/größe/1 out/a.log");
+  await sh("mkdir -p in out/größe; touch {in,out}/f out/größe/1 out/a.log");
   const text = "größe/ \r\n# comment\r\n\r\n+ old.log\r\n- *.log\r\n";
   for (const list of [`\uFEFF${text}`, text.replaceAll("\n", ""), Buffer.from(`\uFEFF${text}`, "utf16le")]) {
     writeFileSync(join(cwd, "list"), list);

@@ -57,7 +57,7 @@ test("[VIEW-2] the snapshot commands and status report what has failed, and no t
   expect(await failure("exec 3> >(:); wait $!; kiseki snapshot diff $NS s >&3")).toBe("141 ");
   expect(await failure("kiseki snapshot release $NS s --tag typo")).toMatch(/^1 .*has no hold typo/);
   await using _mount = await mount("m", "snapshot=s");
-  await sh("kiseki status m; kiseki snapshot delete $NS s; kiseki snapshot create $NS s");
+  await sh("kiseki status m; kiseki snapshot delete $NS s --force; kiseki snapshot create $NS s");
   expect(await failure("kiseki status m >&2")).toMatch(/^1 .*NOT WELL\n.*snapshot was deleted/);
 });
 
@@ -69,9 +69,9 @@ test("[SYNC-8] a copy that fits a disk gets there, or names --delete-before", as
   await sh("for i in 1 2; do for f in a b c d; do head -c 5M /dev/urandom > in/$f; done; kiseki sync in disk --verify; done");
   for (const change of ["rm in/*", ":"]) {
     const before = await sh(`${change}; head -c 20M /dev/urandom > in/large; ls disk`);
-    expect(await failure("kiseki sync in disk --delete")).toMatch(/^1 .*no space left on device; add --delete-before to/s);
+    expect(await failure("kiseki sync in disk --delete --force")).toMatch(/^1 .*no space left on device; add --delete-before to/s);
     expect(await sh("ls disk")).toBe(before);
-    await sh("kiseki sync in disk --delete-before; diff -r in disk");
+    await sh("kiseki sync in disk --delete-before --force; diff -r in disk");
   }
 });
 

@@ -27,6 +27,11 @@ if it has only empty directories, excluded files and entries such as lost+found.
 --delete-before deletes. At a full quota, the command may wait a minute for
 garbage collection.
 
+A destination looks like no copy if it would lose a directory with the source's
+own name. The same holds if it would lose any top entry, and lacks most top
+names of the source; names such as README do not count. If both sides have the
+same name, one shared name is enough, and only lost directories count.
+
 With --shard, each task lists every directory and counts its own deletions. A
 file is never split, and hard links make each task stat the whole tree.
 
@@ -63,7 +68,7 @@ export function registerSync(program: Command): void {
       "--trash-days <days>",
       "keep deleted and replaced files in the namespace's trash this long; 0 frees their space (default: as its mounts do)",
     )
-    .option("--force", "with --delete: accept a source without files")
+    .option("--force", "with --delete: accept a source without files, and a destination that looks like no copy of it")
     .option("-c, --checksum", "compare the content of files instead of their times")
     .addOption(new Option("--verify", "afterwards, read everything back and compare it with the source").conflicts("dryRun"))
     .option("-n, --dry-run", "list the changes without making them")

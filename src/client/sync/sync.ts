@@ -5,6 +5,7 @@
  *   local-calls.ts, local-threads.ts   the system calls of a local tree, and the Workers for slow ones
  *   location.ts, open-locations.ts     kiseki://NAMESPACE[@SNAPSHOT]/PATH
  *   endpoints.ts, sync-endpoints.ts    the two arguments of the command, and its refusals
+ *   wrong-destination.ts               the refusal to delete in a directory that is no copy of the source
  *   overlap.ts, local-position.ts      the identities that keep source and destination apart
  *   walk.ts, letter-case.ts            directories
  *   entries.ts, target.ts              what any other entry needs, and under which name
