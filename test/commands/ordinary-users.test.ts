@@ -86,7 +86,7 @@ test("[TRASH-2] users see and restore only their own entries, and only where the
   await as(ROOT, `setfacl -m u:${BOB.uid}:- shared`);
   expect(await trashOf(BOB, ".")).toEqual([]);
   await as(ROOT, "setfacl -b shared");
-  await as(BOB, "kiseki trash restore shared/work");
+  expect(await tried(BOB, "kiseki trash restore shared/work")).toMatchObject({ status: 1, stdout: expect.stringContaining("1 file") });
   await as(ALICE, "kiseki trash restore shared/work");
   expect(await as(ROOT, "stat -c '%n %u:%g %a' shared/work{,/*}; ls bob")).toBe(
     "shared/work 1002:2000 2775\nshared/work/alices 1001:2000 644\nshared/work/bobs 1002:2000 644\n",
@@ -188,6 +188,32 @@ test("[TRASH-5] trash empty deletes only the user's own entries below the path",
     failed: 0,
   });
   expect([await trashOf(ROOT, "shared/old"), await trashOf(BOB, "shared/stays")]).toEqual([[], ["shared/stays"]]);
+});
+
+test("[TRASH-11] the commands say that other users' files remain, and name none", async () => {
+  await as(ALICE, "mkdir -m 775 shared/team; echo a > shared/team/own; echo 1 > shared/team/rewritten");
+  await as(BOB, "cd shared/team; echo b > secret; mkdir -m 700 closed; echo b > closed/diary; rm -f rewritten; echo 2 > rewritten");
+  await as(ROOT, "rm -r shared/team");
+  const told = (status: number, text: string): object => ({ status, stderr: expect.stringMatching(`other users' files.*${text}`) });
+  for (const [words, expected] of [
+    ["list shared/team --json", told(0, "root can list")],
+    ["empty shared/team/secret", told(0, "root with --all-users")],
+    ["restore shared/team --json", told(1, "root can restore")],
+    ["restore shared/team", told(1, "root can restore")],
+  ] as const) {
+    const result = await tried(ALICE, `kiseki trash ${words}`);
+    expect(result, words).toMatchObject(expected);
+    if (!words.includes("secret")) expect(result.stdout + result.stderr).not.toMatch(/secret|closed|diary/);
+  }
+  for (const command of ["list", "restore", "empty"]) {
+    const guess = (name: string) => tried(ALICE, `kiseki trash ${command} shared/team/closed/${name} 2>&1 | sed s/${name}//`);
+    expect(await guess("diary")).toEqual(await guess("absent"));
+  }
+  // Alice's older version has the name of Bob's file now.
+  expect(await tried(BOB, "rm -f shared/team/rewritten; kiseki trash restore shared/team/secret")).toMatchObject({ status: 0, stderr: "" });
+  await as(ALICE, "echo 3 > shared/team/rewritten; kiseki trash empty shared/team/rewritten");
+  await as(BOB, "kiseki trash restore shared/team/closed");
+  expect(await tried(ALICE, "rm shared/team/own; kiseki trash restore shared/team")).toMatchObject({ status: 0, stderr: "" });
 });
 
 test("root can delete .kiseki with the trash in it", async () => {

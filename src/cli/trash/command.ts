@@ -18,7 +18,9 @@ export function registerTrash(program: Command): void {
       await listTrash(path, options);
     });
   withPlaceOptions(trash.command("restore"))
-    .description("Restore a deleted file or tree. Each path gets its newest deleted version, and existing files are never replaced.")
+    .description(
+      "Restore a deleted file or tree. Each path gets its newest deleted version, and existing files are never replaced. Exits with 1 if other users' files remain, which only they or root can restore.",
+    )
     .argument("<path>", "the former path in a mount, or kiseki://NAMESPACE/PATH")
     .option("--to <path>", "restore it under this path, in the same namespace")
     .option("--since <time>", SINCE_HELP)

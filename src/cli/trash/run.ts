@@ -4,7 +4,7 @@ import type { z } from "zod";
 import {
   type CommandProgress,
   trashEmptiedSchema,
-  trashListSchema,
+  trashListedSchema,
   trashRestoredSchema,
   type UserCommand,
 } from "#client/control/user-commands.ts";
@@ -19,6 +19,8 @@ import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions, TrashTar
 import { withTrash } from "./target.ts";
 
 const READ_ONLY = "its directory is read-only here, or covered by another mount; use a writable mount of it";
+
+const HIDDEN = "other users' files, or yours in a directory that you may not enter";
 
 const REASONS: Readonly<Record<string, string>> = {
   EROFS: READ_ONLY,
@@ -37,7 +39,10 @@ export async function listTrash(text: string, options: TrashListOptions): Promis
 }
 
 async function list({ channel, top }: TrashTarget, sinceMs: number, options: TrashListOptions): Promise<void> {
-  const listed = await runJob(channel, { command: "trash-list", path: channel.relative(top), sinceMs }, trashListSchema, options);
+  const command = { command: "trash-list", path: channel.relative(top), sinceMs, reportsHidden: true } as const;
+  const response = await runJob(channel, command, trashListedSchema, options);
+  const { entries: listed, hasHidden } = Array.isArray(response) ? { entries: response, hasHidden: undefined } : response;
+  if (hasHidden === true) note(`${top.path}: the trash also has ${HIDDEN}; their owners or root can list them`);
   const entries = listed.map(({ path, type, bytes, uid, deletedMs, expiresMs }) => ({
     path: channel.absolute(path),
     type,
@@ -59,7 +64,8 @@ async function list({ channel, top }: TrashTarget, sinceMs: number, options: Tra
     ],
   );
   const table = columns([["DELETED", "UID", "SIZE", "PATH"], ...rows], (column) => column === 0 || column === 3);
-  process.stdout.write(`${rows.length === 0 ? `${printable(top.path)}: nothing in the trash` : table.join("\n")}\n`);
+  const none = `${printable(top.path)}: nothing ${hasHidden === true ? "to show" : "in the trash"}`;
+  process.stdout.write(`${rows.length === 0 ? none : table.join("\n")}\n`);
 }
 
 /** Paths that cannot be restored are reported, and the others are still restored. @throws CommandError */
@@ -70,9 +76,12 @@ export async function restoreTrash(text: string, options: TrashRestoreOptions): 
 
 async function restore({ channel, top: from, to }: TrashTarget, sinceMs: number, options: TrashRestoreOptions): Promise<void> {
   const command = { command: "trash-restore", path: channel.relative(from), to: channel.relative(to), sinceMs, proves: true } as const;
-  const { files, directories, failures } = await runJob(channel, command, trashRestoredSchema, options);
-  if (files + directories + failures.length === 0)
-    throw new CommandError(ExitStatus.failure, `${from.path}: nothing of yours is in the trash at this path; see: kiseki trash list`);
+  const { files, directories, failures, hasHidden } = await runJob(channel, command, trashRestoredSchema, options);
+  const remaining = `the trash still has ${HIDDEN}; their owners or root can restore them with the same command, before they expire`;
+  if (files + directories + failures.length === 0) {
+    const remedy = hasHidden === true ? remaining : "see: kiseki trash list";
+    throw new CommandError(ExitStatus.failure, `${from.path}: nothing of yours is in the trash at this path; ${remedy}`);
+  }
   for (const { path, code } of failures) {
     const message = `${channel.absolute(path)}: ${REASONS[code] ?? `cannot be restored (${code}); see the mount's log`}`;
     process.exitCode = reportFailure({ exitStatus: ExitStatus.failure, message });
@@ -80,6 +89,7 @@ async function restore({ channel, top: from, to }: TrashTarget, sinceMs: number,
   const restored = `${counted(files, "file")}, ${humanCount(directories)} ${directories === 1 ? "directory" : "directories"}`;
   if (options.json === true) process.stdout.write(`${JSON.stringify({ path: to.path, files, directories, failed: failures.length })}\n`);
   else if (files + directories > 0) process.stdout.write(`${printable(to.path)}: restored ${restored}\n`);
+  if (hasHidden === true) throw new CommandError(ExitStatus.failure, `${from.path}: the restore is incomplete: ${remaining}`);
 }
 
 /** Entries that cannot be deleted are reported, and the others are still deleted. @throws CommandError */
@@ -89,7 +99,7 @@ export async function emptyTrash(text: string, options: TrashEmptyOptions): Prom
 
 async function empty({ channel, top }: TrashTarget, options: TrashEmptyOptions): Promise<void> {
   const command = { command: "trash-empty", path: channel.relative(top), allUsers: options.allUsers === true, proves: true } as const;
-  const { entries, bytes, others, failures } = await runJob(channel, command, trashEmptiedSchema, options);
+  const { entries, bytes, others, failures, hasHidden } = await runJob(channel, command, trashEmptiedSchema, options);
   for (const { path, code } of failures) {
     const reason = code === "EROFS" ? READ_ONLY : `cannot be deleted from the trash (${code}); see the mount's log`;
     const message = `${channel.absolute(path)}: ${reason}`;
@@ -99,6 +109,12 @@ async function empty({ channel, top }: TrashTarget, options: TrashEmptyOptions):
   const remaining = others === 0 ? "" : `; other users have ${countedEntries(others)}, which --all-users deletes`;
   const json = JSON.stringify({ path: top.path, entries, bytes, failed: failures.length });
   process.stdout.write(`${options.json === true ? json : `${printable(top.path)}: ${deleted}${remaining}`}\n`);
+  if (hasHidden === true || (others > 0 && options.json === true))
+    note(`${top.path}: other users' files remain in the trash; their owners can delete them, or root with --all-users`);
+}
+
+function note(message: string): void {
+  process.stderr.write(`kiseki: ${printable(message)}\n`);
 }
 
 function countedEntries(count: number): string {

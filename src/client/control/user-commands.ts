@@ -44,7 +44,8 @@ export const userCommandSchema = z.discriminatedUnion("command", [
   z.object({ command: z.literal("info"), path, treePath: z.string() }),
   z.object({ command: z.literal("physical-sizes"), paths: z.array(path) }),
   z.object({ command: z.literal("compact"), path, job: z.uuid() }),
-  z.object({ command: z.literal("trash-list"), path, sinceMs: z.number(), job }),
+  /** `reportsHidden` asks for an object with `hasHidden`, in place of the bare list. */
+  z.object({ command: z.literal("trash-list"), path, sinceMs: z.number(), job, reportsHidden: z.boolean().optional() }),
   z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number(), job, proves }),
   z.object({ command: z.literal("trash-empty"), path, allUsers: z.boolean(), job, proves }),
 ]);
@@ -91,10 +92,15 @@ export const trashListSchema = z.array(
 );
 export type TrashList = z.infer<typeof trashListSchema>;
 
+/** Whether the command has omitted entries that the user may not see or restore. Absent before release 0.11.0. */
+const hasHidden = z.boolean().optional();
+
+export const trashListedSchema = z.union([z.object({ entries: trashListSchema, hasHidden }), trashListSchema]);
+
 /** `code` is the name of an errno. */
 const failures = z.array(z.object({ path: z.string(), code: z.string() }));
 
-export const trashRestoredSchema = z.object({ files: z.number(), directories: z.number(), failures });
+export const trashRestoredSchema = z.object({ files: z.number(), directories: z.number(), failures, hasHidden });
 
 /** `others`: for root, the entries of other users that remain. */
-export const trashEmptiedSchema = z.object({ entries: z.number(), bytes: z.number(), others: z.number(), failures });
+export const trashEmptiedSchema = z.object({ entries: z.number(), bytes: z.number(), others: z.number(), failures, hasHidden });

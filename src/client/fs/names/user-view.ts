@@ -53,10 +53,10 @@ export class UserView {
 
   /** @throws FsError EACCES */
   async require(inode: Inode, permissions: number): Promise<void> {
-    if (!(await this.#may(inode, permissions))) throw new FsError("EACCES");
+    if (!(await this.may(inode, permissions))) throw new FsError("EACCES");
   }
 
-  async #may(inode: Inode, permissions: number): Promise<boolean> {
+  async may(inode: Inode, permissions: number): Promise<boolean> {
     if (this.caller.uid === 0) return true;
     const shown = { mode: inode.mode, uid: this.#users.uid ?? inode.uid, gid: this.#users.gid ?? inode.gid };
     return grants(shown, await loadAcl(this.namespace, inode, ACCESS_ACL), this.caller, permissions);
@@ -89,7 +89,7 @@ export class UserView {
     else {
       const inode = await this.find(path);
       if (inode?.isDirectory !== true) found = null;
-      else found = (await this.#may(inode, Permission.SEARCH)) ? inode.number : "denied";
+      else found = (await this.may(inode, Permission.SEARCH)) ? inode.number : "denied";
     }
     this.#directories.set(path, found);
     return found;

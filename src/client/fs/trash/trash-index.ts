@@ -87,6 +87,11 @@ export class TrashIndex {
     return this.#children.get(directory) ?? [];
   }
 
+  /** The record of an entry's directory, if that is in the trash too. */
+  deletedParentOf({ parent }: TrashEntry): TrashEntry | undefined {
+    return this.#deletedDirectories.get(parent);
+  }
+
   /** Reads the entries at a path from the namespace's root, and those of the directories above it. `isDeep`: also those below it. */
   async search(path: Name, isDeep: boolean): Promise<void> {
     if ((isDeep && path === "") || UNKNOWN_DIRECTORY_PATTERN.test(path)) return await this.#readAll();

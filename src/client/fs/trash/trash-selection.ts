@@ -1,5 +1,6 @@
 /** The entries of the trash at or below a path. */
 import { isAtOrBelow, type UserView } from "../names/user-view.ts";
+import { Permission } from "../posix/acl.ts";
 import type { Name } from "../posix/vfs.ts";
 import { type TrashEntry, TrashIndex } from "./trash-index.ts";
 
@@ -48,6 +49,38 @@ export async function visibleSince(view: UserView, selection: TrashSelection, si
   for (const one of selection.found)
     if (view.actsFor(one.entry.uid) && one.entry.deletedMs >= sinceMs && (await view.reaches(one.path))) found.push(one);
   return { ...selection, found };
+}
+
+/**
+ * Whether `visibleSince` omits an entry whose existence the user may know: one of their own behind a closed directory, or another user's
+ * in a directory that they may search. Otherwise a guessed path would reveal the names in a private directory.
+ * `isOmitted` judges each such entry, given whether it is the newest of its path.
+ */
+export async function hidesEntries(
+  view: UserView,
+  { index, found }: TrashSelection,
+  sinceMs: number,
+  isOmitted: (deleted: DeletedPath, isNewest: boolean) => Promise<boolean>,
+): Promise<boolean> {
+  const searchable = new Map<TrashEntry, boolean>();
+  const maySearchAbove = async (entry: TrashEntry): Promise<boolean> => {
+    const record = index.deletedParentOf(entry);
+    if (record === undefined) return true;
+    if (!searchable.has(record)) {
+      // Ends a cycle among entries that no mount has made.
+      searchable.set(record, false);
+      const stored = await view.namespace.directories.lookup(await view.namespace.getDirectory(record.holder), record.storedName);
+      searchable.set(record, stored !== null && (await view.may(stored, Permission.SEARCH)) && (await maySearchAbove(record)));
+    }
+    return searchable.get(record) === true;
+  };
+  for (const [i, one] of found.entries()) {
+    if (one.entry.deletedMs < sinceMs) continue;
+    const isReached = await view.reaches(one.path);
+    const isHidden = view.actsFor(one.entry.uid) ? !isReached : isReached && (await maySearchAbove(one.entry));
+    if (isHidden && (await isOmitted(one, found[i - 1]?.path !== one.path))) return true;
+  }
+  return false;
 }
 
 /** The selection without the directories that exist again. */
