@@ -137,8 +137,9 @@ class Repair {
       remedy: this.#isMember ? MEMBER_REMEDY : "restore the namespace from a backup, or delete it permanently",
       afterLosses: this.#isMember ? MEMBER_WARNING : `start the node, and run kiseki fsck --repair on ${tenant}/${namespace}`,
       check: (file) => {
-        const followsJournal = this.#isMember || file.query((db) => pendingDeltas(db, path)) !== null;
-        return followsJournal ? file.query(checkRows) : null;
+        const losses = file.query(checkRows);
+        const onLoss = losses === null ? undefined : (line: string): void => void losses.notes.push(line);
+        return this.#isMember || file.query((db) => pendingDeltas(db, path, onLoss)) !== null ? losses : null;
       },
       rebuild: (file, isSound, successor) => {
         const losses = rebuildShard(file, isSound, this.#isMember, successor);

@@ -86,16 +86,23 @@ export function restoreNumbers(db: Database, old: Tree, path: string, newestSeq:
   if (journal.key !== undefined) storeJournalKey(sql, journal.key);
 }
 
-/** The acknowledged deltas that the database of the shard at `path` lacks. @throws Unrepairable; SQLite and system errors */
-export function pendingDeltas(db: Database, path: string): JournalEntry[] {
+/**
+ * The acknowledged deltas that the database of the shard at `path` lacks. With `onLoss`, a journal that has lost only its end is accepted.
+ * @throws Unrepairable; SQLite and system errors
+ */
+export function pendingDeltas(db: Database, path: string, onLoss?: (line: string) => void): JournalEntry[] {
   using getMeta: Statements["getMeta"] = db.prepare(META_QUERY);
   const mark = getMeta.get(MARK_NAME)?.value;
   if (mark === undefined || !journalPaths(`${path}-journal`).some((file) => existsSync(file))) return [];
   const journal = new Journal(`${path}-journal`, newMark(mark), journalFraming({ getMeta }));
+  const lastSeq = getMeta.get("lastSeq")?.value ?? 0;
   try {
-    return journal.entriesAfter(getMeta.get("lastSeq")?.value ?? 0);
+    return journal.entriesAfter(lastSeq);
   } catch (error) {
-    throw isCorruption(error) ? new Unrepairable(error.message) : error;
+    if (!isCorruption(error)) throw error;
+    if (onLoss === undefined || !journal.eraseReceipts(lastSeq)) throw new Unrepairable(error.message);
+    onLoss(`the newest changes are lost: ${error.message}`);
+    return journal.entriesAfter(lastSeq);
   } finally {
     journal.close();
   }

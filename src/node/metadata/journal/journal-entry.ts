@@ -45,6 +45,15 @@ export interface JournalEntry extends SizeChanges {
   readonly timeMs: number;
 }
 
+/** An entry that only records `syncedSeq`. No delta has the number 0, so no release replays it. */
+export const RECEIPT: Omit<JournalEntry, "syncedSeq"> = {
+  session: new Uint8Array(SESSION_ID_BYTES),
+  delta: { id: 0, resolvedBelow: 0, puts: [], deletes: [], deletePrefixes: [], bumps: [] },
+  seq: 0,
+  previousSeq: 0,
+  timeMs: 0,
+};
+
 /** Bytes of the delta's entry. */
 export function entryBytes(delta: DeltaEffects): number {
   let bytes = FIXED_BYTES + delta.bumps.length * BUMP_BYTES;
@@ -57,12 +66,13 @@ export function entryBytes(delta: DeltaEffects): number {
 /** Collects the entries of one append. */
 export class EntryWriter {
   readonly #mark: Uint8Array;
-  #buffer = Buffer.allocUnsafeSlow(BUFFER_MIN_BYTES);
+  #buffer: Buffer;
   #at = FRAME_HEADER_BYTES;
 
   /** `mark` is MARK_BYTES long. */
-  constructor(mark: Uint8Array) {
+  constructor(mark: Uint8Array, initialBytes = BUFFER_MIN_BYTES) {
     this.#mark = mark;
+    this.#buffer = Buffer.allocUnsafeSlow(initialBytes);
   }
 
   /** The entries added since clear(). Valid until the next add(). */

@@ -12,13 +12,16 @@
  *
  * Entries outside the chain were never promised to be durable: they are torn, or follow one that a power failure lost. To verify this, each
  * entry records how far the journal was synced. If a synced entry is missing, the disk has lost data: "damaged".
+ *
+ * No entry follows the newest one, so each sync ends by appending a receipt: an entry without a delta, which no chain includes. A receipt
+ * is not synced itself. It survives a process crash, and reaches the disk with the next sync, in the page that the next append changes.
  */
 import { fdatasyncSync, fstatSync, ftruncateSync, openSync, readSync, writeSync } from "node:fs";
 import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { FileSync } from "#node/disk/file-sync.ts";
 import type { DeltaLog } from "./delta-log.ts";
-import { consecutiveEntries, type EntryWriter, type FoundEntry, type JournalEntry, MARK_BYTES } from "./journal-entry.ts";
+import { consecutiveEntries, EntryWriter, type FoundEntry, type JournalEntry, MARK_BYTES, numbersAt, RECEIPT } from "./journal-entry.ts";
 import { FRAME_HEADER_BYTES, findFrames, firstKey } from "./journal-frame.ts";
 import { readUnframed } from "./unframed-file.ts";
 
@@ -94,6 +97,8 @@ export class Journal implements DeltaLog {
   readonly #files: readonly [JournalFile, JournalFile];
   readonly #mark: Uint8Array;
   readonly #framing: JournalFraming;
+  readonly #receipt: EntryWriter;
+  #isClosed = false;
   #current: JournalFile;
   #syncedSeq = 0;
   /** Until the first clear(), the files hold an earlier process's entries. */
@@ -103,6 +108,7 @@ export class Journal implements DeltaLog {
   constructor(path: string, mark: Uint8Array, framing: JournalFraming) {
     this.#framing = framing;
     this.#mark = mark;
+    this.#receipt = new EntryWriter(mark, FRAME_HEADER_BYTES);
     const paths = journalPaths(path);
     const first = new JournalFile(paths[0]);
     this.#current = first;
@@ -165,11 +171,24 @@ export class Journal implements DeltaLog {
 
   /** Resolves when all appended entries are durable. @throws the system error, and keeps throwing until the files have switched */
   async sync(): Promise<void> {
-    const waits: Promise<void>[] = [];
-    for (const file of this.#files) {
-      if ((file === this.#current || file.held) && file.syncedSeq < file.lastSeq) waits.push(this.#syncFile(file));
+    const unsynced = this.#files.filter((file) => (file === this.#current || file.held) && file.syncedSeq < file.lastSeq);
+    const seq = Math.max(this.#current.lastSeq, this.#other.held ? this.#other.lastSeq : 0);
+    await Promise.all(unsynced.map((file) => this.#syncFile(file)));
+    if (seq <= this.#syncedSeq) return;
+    this.#syncedSeq = seq;
+    if (!this.#isClosed) this.#appendReceipt();
+  }
+
+  #appendReceipt(): void {
+    this.#receipt.clear();
+    this.#receipt.add({ ...RECEIPT, syncedSeq: this.#syncedSeq });
+    try {
+      // With the file's own last number, the receipt causes no sync.
+      this.append(this.#receipt, this.#current.lastSeq);
+    } catch (error) {
+      // The entries are durable without it.
+      discard(error);
     }
-    await Promise.all(waits);
   }
 
   async #syncFile(file: JournalFile): Promise<void> {
@@ -178,8 +197,6 @@ export class Journal implements DeltaLog {
     file.syncedLength = file.length;
     await file.file.sync(unsyncedBytes > LONG_SYNC_BYTES);
     file.syncedSeq = Math.max(file.syncedSeq, seq);
-    // With the other file unsynced, entries before this one's first may be missing.
-    if (!this.#other.held || this.#other.syncedSeq >= this.#other.lastSeq) this.#syncedSeq = Math.max(this.#syncedSeq, seq);
   }
 
   /** The database holds all entries: new ones go to the other file. The old file stays as it is until release(). */
@@ -242,17 +259,41 @@ export class Journal implements DeltaLog {
    * @throws NodeError "damaged" if synced entries are missing
    */
   entriesAfter(seq: number): JournalEntry[] {
+    const { found, last, syncedSeq, receiptSeq } = this.#chainAfter(seq);
+    const promised = Math.max(syncedSeq, receiptSeq);
+    if (promised > last) throw new NodeError("damaged", `the journal ends at delta ${last}, but was synced up to delta ${promised}`);
+    return found;
+  }
+
+  /** Accepts that the chain after `seq` has lost its end, if only receipts show that. @returns whether it did @throws system errors */
+  eraseReceipts(seq: number): boolean {
+    const { last, syncedSeq } = this.#chainAfter(seq);
+    if (syncedSeq > last) return false;
+    for (const file of this.#files) {
+      const content = file.read();
+      for (const frame of findFrames(content, this.#framing.key)) {
+        const at = frame.byteOffset - content.byteOffset - FRAME_HEADER_BYTES;
+        if (numbersAt(frame, 0)?.seq === RECEIPT.seq) writeSync(file.file.fd, zeros, 0, ERASED_BYTES, at);
+      }
+    }
+    this.syncInherited();
+    return true;
+  }
+
+  /** `syncedSeq` and `receiptSeq` tell how far the journal was synced, by its deltas' entries and by its receipts. */
+  #chainAfter(seq: number): { found: JournalEntry[]; last: number; syncedSeq: number; receiptSeq: number } {
     // Refused entries, from a failed write, may follow the current ones.
     const contents = this.#inherited ? this.#files.map((file) => file.read()) : [this.#current.read().subarray(0, this.#current.length)];
     const next = new Map<number, FoundEntry>();
-    let syncedSeq = 0;
+    let [syncedSeq, receiptSeq] = [0, 0];
     for (const content of contents) {
       const file = this.#parse(content);
       syncedSeq = Math.max(syncedSeq, file.syncedSeq);
       for (const entry of file.entries) {
         // Among entries with the same previous entry, all but the newest were refused. They may not have been overwritten.
         if ((next.get(entry.previousSeq)?.seq ?? 0) < entry.seq) next.set(entry.previousSeq, entry);
-        syncedSeq = Math.max(syncedSeq, entry.syncedSeq);
+        if (entry.seq === RECEIPT.seq) receiptSeq = Math.max(receiptSeq, entry.syncedSeq);
+        else syncedSeq = Math.max(syncedSeq, entry.syncedSeq);
       }
     }
     const found: JournalEntry[] = [];
@@ -261,8 +302,7 @@ export class Journal implements DeltaLog {
       found.push(entry.read());
       last = entry.seq;
     }
-    if (syncedSeq > last) throw new NodeError("damaged", `the journal ends at delta ${last}, but was synced up to delta ${syncedSeq}`);
-    return found;
+    return { found, last, syncedSeq, receiptSeq };
   }
 
   #parse(content: Buffer): { entries: Iterable<FoundEntry>; syncedSeq: number } {
@@ -284,6 +324,7 @@ export class Journal implements DeltaLog {
   reserveInos(): void {}
 
   close(): void {
+    this.#isClosed = true;
     for (const { file } of this.#files) file.close();
   }
 }
