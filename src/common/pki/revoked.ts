@@ -1,8 +1,19 @@
 /**
  * DIR/pki/revoked, a log of revocations (revocation-lines.ts). Commands and the node append to it, and a running node reads what they add.
- * A node refuses to start with a malformed line, and a running node reports it.
+ * A node refuses to start with a malformed line, and a running node reports it. Corrupt and lost lines return from revoked-copy.ts.
  */
-import { appendFileSync, closeSync, fstatSync, fsyncSync, openSync, readFileSync, readSync, statSync } from "node:fs";
+import {
+  appendFileSync,
+  closeSync,
+  fstatSync,
+  fsyncSync,
+  futimesSync,
+  openSync,
+  readFileSync,
+  readSync,
+  statSync,
+  writeSync,
+} from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "node:zlib";
 import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
@@ -23,6 +34,7 @@ import {
   type Revocations,
   textOfLines,
 } from "./revocation-lines.ts";
+import { type Comparison, compare, completes, isEdited, isFalseMark, marksOf, readCopy, writeCopy } from "./revoked-copy.ts";
 
 export const REVOKED_FILE = "revoked";
 /** A file of this size holds at least two million revocations. */
@@ -31,11 +43,23 @@ const FILE_MAX_BYTES = 256 * MIB;
 const LOCK_TIMEOUT_MS = 30_000;
 const LOCK_POLL_MS = 20;
 const NEWLINE = 0x0a;
+/** A script that has written a part of a line within this time may still write the rest. Later, an editor has omitted the newline. */
+const WRITER_PAUSE_MAX_MS = 60_000;
+/** An append reads this much of the file's end, which is more than any line that a script writes. */
+const END_BYTES = 4_096;
+const COMMENTS = /^#.*/gm;
 
-const FORMAT: FileFormat<ParsedRevocations> = {
-  absent: { lines: new Map(), malformed: null },
+interface Listed extends ParsedRevocations {
+  readonly text: string;
+}
+
+const listedIn = (text: string, firstLine?: number): Listed => ({ ...parseRevocations(text, firstLine), text });
+
+const FORMAT: FileFormat<Listed> = {
+  absent: listedIn(""),
   maxBytes: FILE_MAX_BYTES,
-  parse: (bytes) => parseRevocations(decodeText(bytes)),
+  read: (path) => readFileSync(path),
+  parse: (bytes) => listedIn(decodeText(bytes)),
 };
 
 function descriptor(fd: number): { readonly fd: number } & Disposable {
@@ -46,22 +70,32 @@ function descriptor(fd: number): { readonly fd: number } & Disposable {
 function append(directory: string, lines: Iterable<string>): void {
   const path = join(directory, REVOKED_FILE);
   using file = descriptor(openOwned(path, "a"));
-  using reader = descriptor(openSync(path, "r"));
-  const { size } = fstatSync(file.fd);
-  const [first, last] = [Buffer.alloc(2), Buffer.alloc(2)];
-  readSync(reader.fd, first, 0, first.length, 0);
+  // A descriptor that appends ignores positions.
+  using inPlace = descriptor(openOwned(path, "r+"));
+  const first = Buffer.alloc(2);
+  readSync(inPlace.fd, first, 0, first.length, 0);
   const isWide = decodeUtf16(first) !== null;
   const encode = (text: string): Buffer => {
     const bytes = Buffer.from(text, isWide ? "utf16le" : "utf8");
     return isWide && first[0] === 0xfe ? bytes.swap16() : bytes;
   };
-  const newline = encode("\n");
-  readSync(reader.fd, last, 0, newline.length, Math.max(0, size - newline.length));
-  // An editor or a full disk may have left the last line unfinished.
-  const added = encode((size === 0 || newline.equals(last.subarray(0, newline.length)) ? "" : "\n") + textOfLines(lines));
+  const [newline, text] = [encode("\n"), encode(textOfLines(lines))];
+  const { size, atime, mtime } = fstatSync(file.fd);
+  const end = Buffer.alloc(Math.min(size, END_BYTES));
+  readSync(inPlace.fd, end, 0, end.length, size - end.length);
+  // An editor, a full disk or a script may have left the last line unfinished. A script's line moves to the end, where its rest will follow.
+  const isUnfinished = size > 0 && !newline.equals(end.subarray(-newline.length));
+  const last = end.subarray(end.lastIndexOf(NEWLINE) + 1);
+  const isMoved = isUnfinished && !isWide && last.length < END_BYTES && Date.now() - mtime.getTime() < WRITER_PAUSE_MAX_MS;
+  const added = Buffer.concat([...(isUnfinished ? [newline] : []), text, ...(isMoved ? [last] : [])]);
   if (size + added.length > FILE_MAX_BYTES)
     throw new Error(`${path}: would become larger than ${FILE_MAX_BYTES} bytes; delete the lines of expired certificates`);
   appendFileSync(file.fd, added);
+  if (isMoved) {
+    writeSync(inPlace.fd, "#".repeat(last.length), size - last.length);
+    // The time stays the other writer's, so that its pause can expire.
+    futimesSync(file.fd, atime, mtime);
+  }
   fsyncSync(file.fd);
   if (size === 0) syncPath(directory);
 }
@@ -80,21 +114,32 @@ export function lockPki(directory: string): Disposable {
 /** Adds the lines that the file lacks, whether or not a node runs. Durable when it returns. @returns their names @throws Error */
 export function appendRevoked(directory: string, lines: Revocations): string[] {
   using _lock = lockPki(directory);
-  const before = readRevoked(directory);
-  const added = [...lines].filter(([name]) => !before.has(name));
-  if (added.length > 0) append(directory, new Map(added).values());
-  return added.map(([name]) => name);
+  const { lines: before, lost } = compareWithCopy(directory);
+  const added = new Map(lines.entries().filter(([name]) => !before.has(name)));
+  if (added.size === 0) return [];
+  append(directory, [...lost.values(), ...added.values()]);
+  writeCopy(join(directory, REVOKED_FILE), [...before.values(), ...added.values()], "replace");
+  return [...added.keys()];
 }
 
-/** The valid lines of the file. @throws Error */
+function compareWithCopy(directory: string): Comparison {
+  const path = join(directory, REVOKED_FILE);
+  // The copy is read first, because it is written last.
+  const known = readCopy(path);
+  const { lines, text, malformed } = load(directory, FORMAT);
+  return compare(known, lines, text, malformed === null && isEdited(path));
+}
+
+/** The valid lines of the file, and those that it has lost. @throws Error */
 export function readRevoked(directory: string): Revocations {
-  return load(directory, FORMAT).lines;
+  return compareWithCopy(directory).lines;
 }
 
 /** Parses only the comments, because each new grant needs the cutoffs, and the file may be long. @throws Error */
 export function readCutoffs(directory: string): Cutoffs {
-  const parse = (bytes: Uint8Array): Cutoffs => new Cutoffs(decodeText(bytes).match(/^#.*/gm) ?? []);
-  return load(directory, { absent: new Cutoffs(), maxBytes: FILE_MAX_BYTES, parse });
+  const known = readCopy(join(directory, REVOKED_FILE), COMMENTS);
+  const { lines, text } = load(directory, { ...FORMAT, parse: (bytes) => listedIn(textOfLines(decodeText(bytes).match(COMMENTS) ?? [])) });
+  return new Cutoffs(compare(known, lines, text, false).lines.values());
 }
 
 /** Returns a test of whether a tenant's own certificate, or an issuer's, is revoked. @throws Error */
@@ -120,9 +165,13 @@ const NOTHING_PARSED = { bytes: 0, lines: 0, checksum: 0 };
 export class RevokedList {
   readonly #subscribers: ((name: string) => void)[] = [];
   readonly #directory: string;
+  readonly #path: string;
   readonly #isShared: boolean;
-  readonly #file: ReloadedFile<ParsedRevocations>;
+  readonly #onLost: (names: string[]) => void;
+  readonly #file: ReloadedFile<Listed>;
   readonly #lines = new Map<string, string>();
+  /** The lines that the copy lacks; null: the copy must be replaced. */
+  #uncopied: string[] | null = [];
   /** The revocations that are in force, but not in the file yet. */
   readonly #unwritten = new Map<string, string>();
   #writeFailure: string | null = null;
@@ -130,17 +179,21 @@ export class RevokedList {
   /** The last read covered only the lines that were appended. */
   #isTail = false;
   #horizonMs = 0;
-  #cutoffs = new Cutoffs();
+  readonly #cutoffs = new Cutoffs();
   #changes = 0;
 
   /**
    * `isShared` says that a cluster has the revocations too, so a line that is deleted from the file returns.
+   * `onLost` gets the names of the revocations that return because the file is corrupt.
    * @throws Error if any line is invalid
    */
-  constructor(directory: string, isShared = false) {
+  constructor(directory: string, isShared = false, onLost: (names: string[]) => void = () => undefined) {
     const path = join(directory, REVOKED_FILE);
     this.#directory = directory;
+    this.#path = path;
     this.#isShared = isShared;
+    this.#onLost = onLost;
+    for (const [name, line] of readCopy(path)) this.#enforce(name, line);
     this.#file = new ReloadedFile(path, { ...FORMAT, parse: (bytes) => this.#parse(bytes) });
     this.refresh();
     if (this.#readFailure !== null) throw new Error(`${path}: ${this.#readFailure}`);
@@ -186,13 +239,13 @@ export class RevokedList {
   }
 
   /** Only new lines are parsed while the file merely grows. */
-  #parse(bytes: Uint8Array): ParsedRevocations {
+  #parse(bytes: Uint8Array): Listed {
     const before = this.#parsed;
     const isTail = before.bytes > 0 && bytes.length >= before.bytes && crc32(bytes.subarray(0, before.bytes)) === before.checksum;
     const start = isTail ? before : NOTHING_PARSED;
     const rest = bytes.subarray(start.bytes);
     const text = decodeText(rest);
-    const parsed = parseRevocations(text, start.lines + 1);
+    const parsed = listedIn(text, start.lines + 1);
     const isWhole = parsed.malformed === null && rest.at(-1) === NEWLINE && decodeUtf16(rest.subarray(0, 2)) === null;
     const lines = start.lines + text.split("\n").length - 1;
     this.#parsed = isWhole ? { bytes: bytes.length, lines, checksum: crc32(rest, start.checksum) } : start;
@@ -206,22 +259,26 @@ export class RevokedList {
     const { value, failure } = this.#file;
     if (isChanged && value !== null && failure === null) {
       if (value === FORMAT.absent) [this.#parsed, this.#isTail] = [NOTHING_PARSED, false];
-      if (!this.#isTail && value.malformed === null) this.#keepOnly(value.lines);
-      for (const [name, line] of value.lines) this.#enforce(name, line);
+      for (const [name, line] of this.#isTail ? value.lines : this.#compare(value)) {
+        if (!this.#enforce(name, line) && !completes(line, this.#lines.get(name) ?? line)) continue;
+        this.#lines.set(name, line);
+        this.#uncopied?.push(line);
+      }
     }
     this.#write();
     return isChanged;
   }
 
-  /** The file was replaced by these lines. */
-  #keepOnly(lines: Revocations): void {
-    for (const [name, line] of this.#lines) {
-      if (lines.has(name) || this.#unwritten.has(name)) continue;
-      if (this.#isShared || horizonOf(line) > 0) this.#unwritten.set(name, line);
-      else this.#lines.delete(name);
-      this.#changes++;
-    }
-    this.#cutoffs = new Cutoffs(this.#lines.values());
+  /** Handles a file that has not merely grown. @returns the lines that are in force */
+  #compare({ lines: found, text, malformed }: Listed): Revocations {
+    const written = new Map(this.#lines.entries().filter(([name]) => !this.#unwritten.has(name)));
+    const { lines, lost, deleted } = compare(written, found, text, malformed === null && isEdited(this.#path));
+    for (const [name, line] of this.#isShared ? [...lost, ...deleted] : lost) this.#unwritten.set(name, line);
+    for (const name of written.keys()) if (!lines.has(name) && !this.#unwritten.has(name)) this.#lines.delete(name);
+    if (lost.size > 0) this.#onLost([...lost.keys()]);
+    if (written.size + found.size > 0) this.#uncopied = null;
+    this.#changes++;
+    return lines;
   }
 
   /** Returns whether the line is new. */
@@ -243,15 +300,19 @@ export class RevokedList {
   }
 
   #write(): void {
-    if (this.#unwritten.size === 0) return;
     try {
       // Without the lock: only this thread rewrites the file.
-      append(this.#directory, this.#unwritten.values());
+      if (this.#unwritten.size > 0) append(this.#directory, this.#unwritten.values());
+      for (const line of this.#unwritten.values()) this.#uncopied?.push(line);
       this.#unwritten.clear();
       this.#writeFailure = null;
     } catch (error) {
       this.#writeFailure = reasonOf(error);
+      return;
     }
+    if (this.#uncopied?.length === 0) return;
+    const isCopied = writeCopy(this.#path, this.#uncopied ?? this.#lines.values(), this.#uncopied === null ? "replace" : "append");
+    this.#uncopied = isCopied ? [] : null;
   }
 
   /** Moves the horizon past the revoked grants that expired up to `expiredMs`. @returns the names of the lines that it supersedes */
@@ -268,13 +329,17 @@ export class RevokedList {
     if (!tryLock(lock.fd)) return;
     this.refresh();
     if (this.problem !== null) return;
-    const path = join(this.#directory, REVOKED_FILE);
+    const path = this.#path;
     const before = readFileSync(path);
-    const isCurrent = (line: string): boolean => !isSuperseded(line, this.#horizonMs);
+    const marks = marksOf(this.#lines);
+    const isCurrent = (line: string): boolean => !isSuperseded(line, this.#horizonMs) && !isFalseMark(line, marks);
     // Editors and the commands of earlier releases take no lock.
     const onlyIf = (): boolean => statSync(path).size === before.length;
     if (!replaceFileSync(path, decodeText(before).split("\n").filter(isCurrent).join("\n"), { mode: "owned", onlyIf })) return;
     for (const [name, line] of this.#lines) if (!isCurrent(line)) this.#lines.delete(name);
     this.#changes++;
+    // A newer copy shows that no operator has deleted whatever else the file now lacks.
+    this.#uncopied = null;
+    this.#write();
   }
 }
