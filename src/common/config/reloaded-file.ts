@@ -1,5 +1,6 @@
 /** A file that is reloaded when an operator changes it. An invalid version never replaces the last good one. */
-import { lstatSync, readFileSync, statSync } from "node:fs";
+import { lstatSync, statSync } from "node:fs";
+import { readChecked } from "./checked-file.ts";
 import { reasonOf } from "./syntax/text-file.ts";
 
 /** This size limit is far more than any policy or list of limits. */
@@ -10,6 +11,8 @@ export interface FileFormat<T> {
   readonly absent: T;
   /** The file's size limit. The default is RELOADED_FILE_MAX_BYTES. */
   readonly maxBytes?: number;
+  /** Reads the file's content. The default notices corruption: see checked-file.ts. */
+  readonly read?: (path: string) => Uint8Array;
   parse(bytes: Uint8Array): T;
 }
 
@@ -18,9 +21,9 @@ export function loadFile<T>(path: string, format: FileFormat<T>): T {
   if (lstatSync(path, { throwIfNoEntry: false }) === undefined) return format.absent;
   const stats = statSync(path);
   if (!stats.isFile()) throw new Error("not a regular file");
-  const { maxBytes = RELOADED_FILE_MAX_BYTES } = format;
+  const { maxBytes = RELOADED_FILE_MAX_BYTES, read = readChecked } = format;
   if (stats.size > maxBytes) throw new Error(`larger than ${maxBytes} bytes`);
-  return format.parse(readFileSync(path));
+  return format.parse(read(path));
 }
 
 export class ReloadedFile<T> {

@@ -4,6 +4,7 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
+import { readChecked } from "#common/config/checked-file.ts";
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
 
@@ -32,7 +33,7 @@ export type StoredPlace = z.infer<typeof placeSchema>;
 export function readPlace(path: string): StoredPlace | null {
   if (!existsSync(path)) return null;
   try {
-    return parseJson(readFileSync(path), placeSchema);
+    return parseJson(readChecked(path), placeSchema);
   } catch (error) {
     throw new Error(
       `${path}: ${reasonOf(error)}; this file names the object store that holds the chunks; correct it, or restore it from a backup`,

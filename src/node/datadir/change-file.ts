@@ -2,8 +2,8 @@
 
 import { closeSync } from "node:fs";
 import { pollUntil } from "#common/async/poll.ts";
+import { replaceChecked } from "#common/config/checked-file.ts";
 import { openOwned } from "#common/process/owned-file.ts";
-import { replaceFileSync } from "#common/process/replace-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 
 /** Another command's change takes milliseconds, but a suspended one must not block this one forever. */
@@ -15,7 +15,7 @@ const LOCK_POLL_MS = 20;
  * @throws Error, one line; system errors; the errors of `change`, with nothing changed
  */
 export function changeFile(path: string, change: () => string): Promise<void> {
-  return withFileLock(path, () => replaceFileSync(path, change(), { mode: "owned" }));
+  return withFileLock(path, () => replaceChecked(path, change()));
 }
 
 /** Runs `work` under the file's lock. @throws as changeFile */

@@ -1,6 +1,7 @@
 /** DIR/stores.json: how the stores of placed tenants are reached. It may change, and never decides where chunks are: record.ts does. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { z } from "zod";
+import { readChecked } from "#common/config/checked-file.ts";
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
 import { accessSchema, type StoredAccess } from "../place-file.ts";
@@ -11,7 +12,7 @@ const fileSchema = z.record(z.string(), accessSchema);
 export function readAccess(path: string): Map<string, StoredAccess> {
   if (!existsSync(path)) return new Map();
   try {
-    return new Map(Object.entries(parseJson(readFileSync(path), fileSchema)));
+    return new Map(Object.entries(parseJson(readChecked(path), fileSchema)));
   } catch (error) {
     throw new Error(
       `${path}: ${reasonOf(error)}; correct it, or remove it and run kiseki tenant place again for each tenant that was placed`,

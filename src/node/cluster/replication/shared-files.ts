@@ -11,6 +11,7 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { z } from "zod";
+import { CorruptFileError, readChecked, replaceChecked } from "#common/config/checked-file.ts";
 import { parseJson } from "#common/config/syntax/text-file.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
@@ -64,7 +65,7 @@ export class SharedFiles {
   readonly #publisher: Publisher;
   readonly #basesPath: string;
   /** Each local file's last seen stamp and content. */
-  readonly #seen = new Map<string, { stamp: string; text: string }>();
+  readonly #seen = new Map<string, { stamp: string; text: string | null }>();
   /** The version of each file from which the local one derives. */
   readonly #bases = new Map<string, string>();
   #areBasesSaved = true;
@@ -128,16 +129,23 @@ export class SharedFiles {
     void this.#publisher.attempt();
   }
 
-  /** The file's text, or null if it does not exist. */
+  /** The file's text, or null if it does not exist or is corrupt. */
   #read(path: string): string | null {
     const file = join(this.#options.directory, path);
     const stats = statSync(file, { throwIfNoEntry: false });
     if (stats === undefined) return null;
-    const stamp = `${stats.ino} ${stats.size} ${stats.mtimeMs}`;
+    const stamp = `${stats.ino} ${stats.size} ${stats.mtimeMs} ${stats.ctimeMs}`;
     const seen = this.#seen.get(path);
     if (seen?.stamp === stamp) return seen.text;
-    const bytes = readFileSync(file);
-    const text = decodeUtf16(bytes) ?? bytes.toString();
+    let text: string | null = null;
+    try {
+      const bytes = FILES.includes(path) ? readChecked(file) : readFileSync(file);
+      text = decodeUtf16(bytes) ?? bytes.toString();
+    } catch (error) {
+      if (!(error instanceof CorruptFileError)) throw error;
+      this.#options.logger.warn({ path }, "a settings file is corrupt, so the cluster's version replaces it; check the disk");
+      this.#unread.add(path);
+    }
     this.#seen.set(path, { stamp, text });
     return text;
   }
@@ -171,6 +179,8 @@ export class SharedFiles {
     const key = prefix + Key.file(path);
     for (;;) {
       const { text, modRevision } = this.#versionOf(path);
+      // The read finds a corrupt file, which then counts as unread.
+      this.#read(path);
       if (text !== null && (text !== this.#bases.get(path) || this.#unread.has(path))) await this.#receive(path, text);
       const own = this.#read(path);
       if (own === null || own === text) return;
@@ -201,7 +211,9 @@ export class SharedFiles {
     const update = (): void => {
       const own = this.#read(path);
       const next = own === null ? text : this.#merged(path, own, text);
-      if (next !== own) replaceFileSync(file, next, { mode: "owned" });
+      if (next === own) return;
+      if (FILES.includes(path)) replaceChecked(file, next);
+      else replaceFileSync(file, next, { mode: "owned" });
     };
     if (this.#read(path) !== text) {
       mkdirSync(dirname(file), { recursive: true, mode: 0o700 });

@@ -22,6 +22,8 @@ export class PolicyStore {
     this.#path = path;
     this.#logger = logger;
     this.#file = new ReloadedFile(path, FORMAT);
+    // The first read finds a corrupt file, and gives an edited one its checksum.
+    this.#refresh();
   }
 
   /** The current policy for a session of these namespaces. */
