@@ -13,7 +13,7 @@ import { expiryOf, horizonOf, isSuperseded, namesSerial, parseRevocations, type 
 /** Half of a serial number as kiseki creates them (certificates.ts). One corrupt byte leaves the other half intact. */
 const HALF_DIGITS = 16;
 const DIGITS = new RegExp(`[0-9a-f]{${HALF_DIGITS},}`, "g");
-const COMMENTED_OUT = /^[ \t]*#[ \t]*[\w=]+/gm;
+const COMMENTED_OUT = /^[ \t]*#[ \t]*(?:serial=|0x)?[0-9a-f]+/gm;
 
 const copyPath = (path: string): string => `${path}.copy`;
 const rowOf = (line: string): string => `${line}\t${Bun.hash.crc32(line)}`;

@@ -28,6 +28,9 @@ export class TenantsPart {
     });
     this.registry = new TenantRegistry(tenants, { engine, chunks, ledgers: member.ledgers, limits, reserve, member, logger });
     this.policy = new PolicyStore(directory.policy, logger);
+    // The first read finds a corrupt file, and gives an edited one its checksum.
+    this.policy.refresh();
+    limits.reload();
     // Mounts that cannot follow a move must lose nothing to a client that does reach this node.
     const serves = (name: string): boolean => member.routing.serves(name) && !member.routing.awaitsMounts(name);
     this.sessions = new Sessions(member.sessions, tenants, serves, logger, sessionTimeoutMs);

@@ -22,13 +22,11 @@ export class PolicyStore {
     this.#path = path;
     this.#logger = logger;
     this.#file = new ReloadedFile(path, FORMAT);
-    // The first read finds a corrupt file, and gives an edited one its checksum.
-    this.#refresh();
   }
 
   /** The current policy for a session of these namespaces. */
   effective(tenant: string, namespaces: readonly string[], workload: string | null): EffectivePolicy {
-    this.#refresh();
+    this.refresh();
     const document = this.#file.value;
     return document === null ? STRICTEST_POLICY : policyOfSession(document, tenant, namespaces, workload);
   }
@@ -40,7 +38,7 @@ export class PolicyStore {
 
   /** The problem that kiseki status shows, or null if the file is in force. */
   get problem(): string | null {
-    this.#refresh();
+    this.refresh();
     return this.#describeFailure();
   }
 
@@ -51,7 +49,8 @@ export class PolicyStore {
     return `policy.json can't be read, so ${instead}: ${failure}`;
   }
 
-  #refresh(): void {
+  /** Reads the file if it has changed. */
+  refresh(): void {
     if (!this.#file.refresh()) return;
     const problem = this.#describeFailure();
     if (problem !== null) this.#logger.error({ path: this.#path }, problem);
