@@ -15,6 +15,7 @@ import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { BackupOptions } from "./options.ts";
+import { requireOutsideOwnMounts } from "./own-mount.ts";
 import { openPlace, workDirectory } from "./place.ts";
 
 const KEEP_MAX = 10_000;
@@ -28,16 +29,17 @@ function lockWork({ path, backupWork }: DataDirectory): Disposable {
 /** @throws CommandError, NodeError, and system errors */
 export async function backupCommand(options: BackupOptions): Promise<void> {
   const { dataDir, to, keep, json } = options;
-  const count = Number(keep);
-  if (!Number.isInteger(count) || count < 1 || count > KEEP_MAX) {
+  const count = keep === undefined ? null : Number(keep);
+  if (count !== null && (!Number.isInteger(count) || count < 1 || count > KEEP_MAX)) {
     throw new CommandError(ExitStatus.usage, `--keep ${keep}: expected a number of backups, 1 or more`);
   }
   const directory = resolve(dataDir);
   const file = options.cluster === undefined ? null : fileOf({ cluster: options.cluster });
   const source = file === null ? directorySource(directory) : clusterSource(file, new DataDirectory(directory));
-  // A backup contains the cluster's keys.
+  // A backup contains the tenants' wrapped keys.
   process.umask(0o077);
   const place = await openPlace("--to", to, options);
+  if (place.store instanceof DirectoryStore) await requireOutsideOwnMounts(place.name, new DataDirectory(directory), file);
   using _work = place.store instanceof DirectoryStore ? null : lockWork(new DataDirectory(directory));
   const stop = untilStopped();
   using line = new ProgressLine("backup", json === true);
@@ -62,10 +64,12 @@ export async function backupCommand(options: BackupOptions): Promise<void> {
   line[Symbol.dispose]();
   if (json === true) process.stdout.write(`${JSON.stringify(report)}\n`);
   else {
-    const { name, namespaces, chunks, newChunks, newBytes, kept } = report;
+    const { name, namespaces, chunks, newChunks, newBytes, kept, pruned, prunedUnfinished } = report;
     process.stdout.write(
       `kiseki: backup ${name}: ${counted(namespaces, "namespace")}, ${counted(chunks, "chunk")}, of these ${humanCount(newChunks)} new (${humanBytes(newBytes)}); ${counted(kept, "backup")} in ${place.name}\n`,
     );
+    for (const deleted of pruned) process.stdout.write(`kiseki: deleted backup ${deleted}\n`);
+    for (const deleted of prunedUnfinished) process.stdout.write(`kiseki: deleted unfinished backup ${deleted}\n`);
   }
   if (report.damages > 0) {
     throw new CommandError(

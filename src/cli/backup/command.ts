@@ -12,7 +12,7 @@ export function registerBackup(program: Command): void {
     .requiredOption("--data-dir <dir>", "data directory of the node, on this host")
     .option("--cluster <file>", "cluster file: back up the whole cluster; --data-dir is then that of any node on this host")
     .requiredOption("--to <place>", "backup directory, or s3://BUCKET/PREFIX")
-    .option("--keep <n>", "number of backups to keep", "7")
+    .option("--keep <n>", "afterwards, delete all but the newest n backups (default: delete none)")
     .option("--verify", "also read the chunks that earlier backups have stored, and replace corrupt ones")
     .option("--force", "continue even if a tenant of the previous backup now has no namespace, or other keys");
   withS3Options(backup)

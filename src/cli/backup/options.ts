@@ -12,7 +12,7 @@ export interface BackupOptions extends PlaceOptions {
   readonly dataDir: string;
   readonly cluster?: string;
   readonly to: string;
-  readonly keep: string;
+  readonly keep?: string;
   readonly verify?: boolean;
   readonly force?: boolean;
   readonly json?: boolean;

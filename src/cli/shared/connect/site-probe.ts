@@ -55,7 +55,7 @@ async function greet(address: string, tls: TlsIdentity, role: "chunks" | "data",
 }
 
 /** Any member of a cluster responds to a chunk connection, even while the tenant has no owner. A single node accepts none. */
-function identify(address: string, tls: TlsIdentity, stop: AbortSignal): Promise<SiteIdentity> {
+export function identify(address: string, tls: TlsIdentity, stop: AbortSignal): Promise<SiteIdentity> {
   return greet(address, tls, "chunks", stop).catch((error: unknown) => {
     if (error instanceof NodeError && error.code !== "key_revoked") return greet(address, tls, "data", stop);
     throw error;

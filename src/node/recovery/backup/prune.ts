@@ -9,22 +9,37 @@ import { sparedPoints } from "./last-intact.ts";
 import { chunksDirectory, hasIntactIds, type Point, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
-/** `own`, the new backup, stays even if a wrong clock makes it look old. @returns the number of remaining backups */
-export async function prune(store: BackupStore, keep: number, own: string): Promise<number> {
+export interface Pruning {
+  /** The number of remaining backups, including the new one. */
+  readonly kept: number;
+  /** The names of the deleted backups, oldest first. */
+  readonly pruned: readonly string[];
+  /** The names of the deleted leftovers of interrupted backups. */
+  readonly prunedUnfinished: readonly string[];
+}
+
+/** `own`, the new backup, stays even if a wrong clock makes it look old. After a failure, `warn` gets the names of the deleted backups. */
+export async function prune(store: BackupStore, keep: number, own: string, warn: (line: string) => void): Promise<Pruning> {
   const { points, broken } = await readPoints(store);
   // Without the lock, an unfinished backup may be a running one.
   await store.confirmLock?.();
   const spared = sparedPoints(points, own);
   const old = [...points.keys()].slice(0, -keep).filter((name) => !spared.has(name) && name !== own);
-  const countBefore = points.size;
-  for (const name of broken) await removePoint(store, name);
-  for (const name of old) {
-    // A restore also reads the revocations of all later backups.
-    if (!(await removeUnlessHeld(store, name))) break;
-    points.delete(name);
+  const pruned: string[] = [];
+  try {
+    for (const name of broken) await removePoint(store, name);
+    for (const name of old) {
+      // A restore also reads the revocations of all later backups.
+      if (!(await removeUnlessHeld(store, name))) break;
+      points.delete(name);
+      pruned.push(name);
+    }
+    if (broken.length > 0 || pruned.length > 0) await sweep(store, points);
+  } catch (error) {
+    for (const name of pruned) warn(`deleted backup ${name}`);
+    throw error;
   }
-  if (broken.length > 0 || points.size < countBefore) await sweep(store, points);
-  return points.size;
+  return { kept: points.size, pruned, prunedUnfinished: broken };
 }
 
 async function sweep(store: BackupStore, points: ReadonlyMap<string, Point>): Promise<void> {
