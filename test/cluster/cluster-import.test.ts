@@ -144,7 +144,7 @@ test("[BACKUP-4] files, names and limits are imported and replicated, and a kill
   expect(made).toMatchObject(SUCCEEDED);
   await runOk("touch", [join(directory, "stop")]);
   await changing;
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", file]);
   await using alone = await TestNode.start({ dataDir: restored });
   const copied = await TestMount.mount({ addr: alone.addr, credentials: cluster.credentials }, { namespace: "all" });
   await runOk("rm", ["-f", join(copied.path, "pictures/changes")]);
@@ -209,7 +209,7 @@ longTest(
 
     // The whole cluster is lost, etcd and store too.
     const restored = join(directory, "restored");
-    await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+    await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", file]);
     await Promise.all(etcd.urls.map((url) => etcd.kill(url)));
     const again = await begin(restored, await init(await TestEtcd.start(), restored, "second"));
     await again.mount.unmount();

@@ -74,7 +74,7 @@ test("[SPACE-8] a running mount continues; status, clients, policy, delete and n
   // A backup includes the names.
   const [backup, restored] = [tempDirectory("backup-"), join(tempDirectory(), "data")];
   await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", backup]);
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", node.dataDir]);
   await using second = await TestNode.start({ dataDir: restored });
   const credentials = ["--data-addr", second.addr, "--credentials", await node.credentials("t")];
   expect((await kiseki(["namespace", "list", ...credentials])).stdout).toBe("default\nphotos\npictures\n");

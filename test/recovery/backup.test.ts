@@ -7,6 +7,7 @@ import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tem
 import { grantsOf, issueGrant } from "../support/node/grants.ts";
 import { withholdLastChunk } from "../support/node/withheld-chunk.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
+import { copyOf } from "./site.ts";
 
 afterEach(cleanUp);
 
@@ -83,7 +84,7 @@ test("[BACKUP-1] a backup of a running node has the state at its start, despite 
   await mount.unmount();
 
   const dataDir = join(tempDirectory("elsewhere-"), "data");
-  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", dataDir]);
+  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", dataDir, "--ca", node.dataDir]);
   expect(await treeOf(dataDir, node)).toBe(tree);
   // After the backup, the unreferenced chunks are collected.
   const chunks = join(node.dataDir, "tenants", "t", "chunks");
@@ -114,7 +115,7 @@ test("[BACKUP-2] a killed backup and a killed restore resume; the next backup is
   expect((await runOk(KISEKI, ["restore", "--from", to, "--check"])).toString()).toContain(" read\n");
 
   const dataDir = join(tempDirectory("elsewhere-"), "data");
-  const restore = ["restore", "--from", to, "--data-dir", dataDir];
+  const restore = ["restore", "--from", to, "--data-dir", dataDir, "--ca", node.dataDir];
   await killPartway(restore, join(to, "chunks/t"), join(dataDir, "tenants"));
   const refused = await run(KISEKI, ["serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"]);
   expect(refused).toMatchObject({ status: 1, stderr: expect.stringContaining("run kiseki restore again") });
@@ -144,7 +145,7 @@ test("[BACKUP-1] a backup holds a prefix of a sequence of created files", async 
   }
   await mount.unmount();
   const dataDir = join(tempDirectory("elsewhere-"), "data");
-  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", dataDir]);
+  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", dataDir, "--ca", node.dataDir]);
   await using restored = await TestNode.start({ dataDir });
   await using later = await TestMount.mount({ addr: restored.addr, credentials: (tenant) => node.credentials(tenant) });
   const names = (await runOk("ls", [later.path]))
@@ -172,8 +173,9 @@ test("[BACKUP-3] a mount from before a restore is refused, without any extra opt
   const to = join(tempDirectory("backup-"), "to");
   await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", to]);
   await node.stop();
+  const pki = copyOf(join(node.dataDir, "pki"));
   rmSync(node.dataDir, { recursive: true });
-  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", node.dataDir]);
+  await runOk(KISEKI, ["restore", "--from", to, "--data-dir", node.dataDir, "--ca", pki]);
   await node.restart();
   for (const deadline = performance.now() + 60_000; !before.log().includes("--restored"); await Bun.sleep(50)) {
     if (performance.now() > deadline) throw new Error(`the mount noticed nothing: ${before.log()}`);
@@ -196,12 +198,13 @@ test("restore merges later revocations, and names the certificates and tenants t
   const work = tempDirectory("revocations-");
   const backup = ["backup", "--data-dir", node.dataDir, "--to", join(work, "to"), "--json"];
   const { name } = JSON.parse(await runOk(KISEKI, backup));
+  const ca = copyOf(pki);
   await runOk(KISEKI, ["tenant", "revoke", "early", "--ca", pki, "--all"]);
   await runOk(KISEKI, backup);
   await runOk(KISEKI, ["tenant", "revoke", "late", "--ca", pki, "--all"]);
   await runOk(KISEKI, ["tenant", "shred", "gone", "--ca", pki, "--data-addr", node.addr, "--yes"]);
   const restore = (target: string, ...more: string[]) =>
-    run(KISEKI, ["restore", "--from", join(work, "to"), "--backup", name, "--data-dir", join(work, target), ...more]);
+    run(KISEKI, ["restore", "--from", join(work, "to"), "--backup", name, "--data-dir", join(work, target), "--ca", ca, ...more]);
 
   const [merged, accepted] = (await restore("alone")).stdout.split("the node accepts these certificates");
   expect(merged).toContain(`${early}  tenant early`);

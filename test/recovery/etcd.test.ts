@@ -120,7 +120,7 @@ test("[BACKUP-6] a second cluster on the same chunks, from a backup or from copi
   const sums = await inMount(site.addr, credentials, `${writeFiles("f", 2)}; ${SUMS}`);
   const [backups, restored] = [tempDirectory("backups-"), newDirectory()];
   await runOk(KISEKI, ["backup", "--cluster", site.file, "--data-dir", a.dataDir, "--to", backups]);
-  await runOk(KISEKI, ["restore", "--from", backups, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backups, "--data-dir", restored, "--ca", site.file]);
   const drill = await Site.create(["--ca", join(restored, "pki")], site.chunks);
   expect(await run(KISEKI, ["cluster", "import", ...drill.as("a"), "--data-dir", restored])).toMatchObject(STORE_IN_USE);
   expect(await serveOnce(newDirectory(), drill.as("b"))).toMatchObject(STORE_IN_USE);

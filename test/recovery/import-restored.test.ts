@@ -16,7 +16,7 @@ test("[BACKUP-6] after cluster import --restored, a cluster serves and deletes n
   const [backups, restored] = [tempDirectory("backups-"), newDirectory()];
   await runOk(KISEKI, ["backup", "--cluster", site.file, "--data-dir", original.dataDir, "--to", backups]);
   const newer = await inMount(site.addr, credentials, `${writeFiles("g", 1)}; ${SUMS}`);
-  await runOk(KISEKI, ["restore", "--from", backups, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backups, "--data-dir", restored, "--ca", site.file]);
 
   const drill = await Site.create(["--ca", join(restored, "pki")], site.chunks);
   await runOk(KISEKI, ["cluster", "import", ...drill.as("a"), "--data-dir", restored, "--restored"]);

@@ -34,7 +34,11 @@ test("[MOVE-1, BACKUP-12] a node moves from S3 to Ceph and back, and its backup 
   await node.stop();
 
   const [restored, [chunks, ...access]] = [newDirectory(), pool("restored")];
-  await runOk(KISEKI, ["restore", "--from", ...bucket("backups"), "--data-dir", restored, "--chunks", chunks, ...access], { env });
+  await runOk(
+    KISEKI,
+    ["restore", "--from", ...bucket("backups"), "--data-dir", restored, "--ca", node.dataDir, "--chunks", chunks, ...access],
+    { env },
+  );
   const site = await Site.create(["--ca", join(restored, "pki"), ...access], chunks);
   const imported = await runOk(KISEKI, ["cluster", "import", ...site.as("a"), "--data-dir", restored, "--json"]);
   expect(JSON.parse(imported)).toMatchObject({ tenants: 2, copiedBytes: 0, damages: 0 });

@@ -14,7 +14,8 @@ let backup: string;
 let sums: string;
 
 const SUMS = "sha256sum */data";
-const restore = (...args) => kiseki(["restore", "--from", backup, "--json", ...args]);
+const restore = (...args) =>
+  kiseki(["restore", "--from", backup, "--json", ...args, ...(args.includes("--data-dir") ? ["--ca", node.dataDir] : [])]);
 const newDirectory = () => join(tempDirectory("restored-"), "data");
 const mountOf = (restored, namespace) =>
   TestMount.mount({ addr: restored.addr, credentials: (tenant) => node.credentials(tenant) }, { namespace });

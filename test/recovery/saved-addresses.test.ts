@@ -54,7 +54,7 @@ beforeAll(async () => {
   await using mount = await mountOfA(saved);
   const backup = newDirectory();
   await runOk(KISEKI, ["backup", "--cluster", site.file, "--data-dir", a.dataDir, "--to", backup]);
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", site.file]);
   await runOk("touch", [join(mount.path, "after-backup")]);
   for (const prefix of ["site-", "nodes-"]) await untilSaved(saved, prefix, [a, b, c]);
   await mount.unmount();

@@ -67,7 +67,7 @@ test(
 
     const [backups, dataDir] = [tempDirectory("backups-"), newDirectory()];
     await timed("backup", () => kiseki("backup", "--data-dir", node.dataDir, "--to", backups));
-    await timed("restore", () => kiseki("restore", "--from", backups, "--data-dir", dataDir));
+    await timed("restore", () => kiseki("restore", "--from", backups, "--data-dir", dataDir, "--ca", node.dataDir));
     expect(countsIn(dataDir)).toEqual(all);
     await node.stop();
 
@@ -93,7 +93,7 @@ test(
 
     const [ofCluster, fromCluster] = [tempDirectory("backups-"), newDirectory()];
     await timed("backup of the cluster", () => kiseki("backup", "--cluster", site.file, "--data-dir", a.dataDir, "--to", ofCluster));
-    await kiseki("restore", "--from", ofCluster, "--data-dir", fromCluster);
+    await kiseki("restore", "--from", ofCluster, "--data-dir", fromCluster, "--ca", site.file);
     expect(countsIn(fromCluster)).toEqual(more);
 
     await a.restart("SIGTERM", ["--metadata-backup-interval", "1s"]);

@@ -6,7 +6,7 @@ import { makeCa } from "#common/pki/certificates.ts";
 import { directoryRecords } from "#node/chunks/store-records.ts";
 import { readClusterFile } from "#node/cluster/cluster-file.ts";
 import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";
-import { inMount, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "../recovery/site.ts";
+import { copyOf, inMount, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -35,6 +35,7 @@ test("[CA-1, CA-2, CA-3] a node refuses all of its former CA, a mount continues 
   const former = [credentials, grant, issuer].map(identityIn);
   await using mount = await TestMount.mount({ addr: node.addr, credentials: async () => grant });
   const { name } = JSON.parse(await runOk(KISEKI, ["backup", ...here, "--to", backups, "--json"]));
+  const formerPki = copyOf(join(node.dataDir, "pki"));
   expect(await replaceCa(...here)).toMatchObject(refused("its node is running"));
   await node.stop();
 
@@ -70,15 +71,15 @@ test("[CA-1, CA-2, CA-3] a node refuses all of its former CA, a mount continues 
   await until(async () => (await run("bash", ["-ec", writeFiles("later", 1)], { cwd: mount.path })).status === 0, "the mount to write");
   await mount.unmount();
 
-  const restore = async (said: string): Promise<TestNode> => {
+  const restore = async (said: string, ca: string): Promise<TestNode> => {
     const dataDir = newDirectory();
-    expect(await runOk(KISEKI, ["restore", "--from", backups, "--backup", name, "--data-dir", dataDir])).toContain(said);
+    expect(await runOk(KISEKI, ["restore", "--from", backups, "--backup", name, "--data-dir", dataDir, "--ca", ca])).toContain(said);
     return await TestNode.start({ dataDir });
   };
-  await using revived = await restore("if you have replaced it since then");
+  await using revived = await restore("if you have replaced it since then", formerPki);
   await expect(connect(revived.addr, identityIn(credentials))).rejects.toThrow("the node has a former one");
   await runOk(KISEKI, ["backup", ...here, "--to", backups]);
-  await using restored = await restore("the CA was replaced after the backup");
+  await using restored = await restore("the CA was replaced after the backup", node.dataDir);
   await (await connect(restored.addr, identityIn(credentials))).close();
 });
 

@@ -61,7 +61,7 @@ test("[TRUST-9] a backup reports the corrupt namespace, and restores the other",
     1,
     expect.stringContaining("namespace broken: tenants/t/namespaces/broken/shard.db is corrupt"),
   ]);
-  expect((await run(KISEKI, ["restore", "--from", to, "--data-dir", dataDir])).stderr).toContain("1 corrupt item");
+  expect((await run(KISEKI, ["restore", "--from", to, "--data-dir", dataDir, "--ca", node.dataDir])).stderr).toContain("1 corrupt item");
   await using restored = await TestNode.start({ dataDir });
   await using mount = await TestMount.mount({ addr: restored.addr, credentials: () => node.credentials("t") });
   expect(await runOk(KISEKI, ["fsck", mount.path, "--data"])).toContain("all is well");

@@ -224,7 +224,7 @@ test("a backup in S3 restores to the same tree; the next one is incremental, and
   }
   expect((await runOk(KISEKI, ["restore", "--from", ...place, "--list"], { env })).trim().split("\n")).toHaveLength(1);
   const dataDir = join(tempDirectory("elsewhere-"), "data");
-  await runOk(KISEKI, ["restore", "--from", ...place, "--data-dir", dataDir], { env });
+  await runOk(KISEKI, ["restore", "--from", ...place, "--data-dir", dataDir, "--ca", node.dataDir], { env });
   await using restored = await TestNode.start({ dataDir });
   await using mount = await TestMount.mount({ addr: restored.addr, credentials: async () => credentials });
   await runOk("diff", ["-r", source, join(mount.path, "copy")]);

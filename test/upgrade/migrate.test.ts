@@ -274,7 +274,7 @@ test("the migration survives kills of either side, in bounded disk space and mem
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 
   const dataDir = join(tempDirectory("restored-"), "data");
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", dataDir], { timeoutMs: 600_000 });
+  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", dataDir, "--ca", node.dataDir], { timeoutMs: 600_000 });
   await runOk(KISEKI, ["serve", "--verify", "--data-dir", dataDir]);
   await using restored = await TestNode.start({ dataDir });
   const rest = Bun.spawn([KISEKI, "migrate", ...connection, restored.addr, "--json"], { env: cleanEnvironment() });

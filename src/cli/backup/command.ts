@@ -39,14 +39,18 @@ export function registerBackup(program: Command): void {
     .option("--namespace <name>", "with --tenant and --data-dir: restore only this namespace")
     .option(
       "--revocations-from <path>",
-      "keep the revocations made after the backup, from the old data directory, its pki directory or a copy of pki/revoked; repeatable",
-      (path: string, earlier: readonly string[] = []) => [...earlier, path],
+      "keep the revocations and shreds made after the backup, and the CA's key, from the old data directory or its pki directory; also takes a copy of pki/revoked; repeatable",
+      collect,
     )
+    .option("--revive-shredded <tenant>", "restore this tenant although it was shredded after the backup; repeatable", collect)
     .option(
       "--in-place",
       "restore a lost node from the metadata backup in its object store, without copying chunks; --from is the node's --chunks",
     )
-    .option("--ca <dir>", "with --in-place: a copy of the lost node's pki directory, whose key decrypts the backup")
+    .option(
+      "--ca <path>",
+      "a copy of the pki directory, or the cluster file, with the CA's key; --in-place needs it (default: the key in --revocations-from, or else a new CA)",
+    )
     .option(
       "--ceph-conf <file>",
       "with --in-place or --chunks: Ceph configuration file that names the keyring (default: /etc/ceph/ceph.conf)",
@@ -58,12 +62,16 @@ export function registerBackup(program: Command): void {
     .option("--json", "print JSON")
     .addHelpText(
       "after",
-      "\nExample:\n  kiseki restore --from /mnt/backup/kiseki --data-dir /srv/kiseki\n  kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100",
+      "\nExample:\n  kiseki restore --from /mnt/backup/kiseki --data-dir /srv/kiseki --ca kiseki-pki\n  kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100",
     )
     .action(async (options: RestoreOptions) => {
       const { restoreCommand } = await import("./restore.ts");
       await restoreCommand(options);
     });
+}
+
+function collect(value: string, earlier: readonly string[] = []): string[] {
+  return [...earlier, value];
 }
 
 function withS3Options(command: Command): Command {

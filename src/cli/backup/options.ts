@@ -29,6 +29,7 @@ export interface RestoreOptions extends PlaceOptions {
   readonly tenant?: string;
   readonly namespace?: string;
   readonly revocationsFrom?: readonly string[];
+  readonly reviveShredded?: readonly string[];
   readonly inPlace?: boolean;
   readonly ca?: string;
   readonly cephConf?: string;

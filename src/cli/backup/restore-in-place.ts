@@ -1,21 +1,25 @@
 /** Implements `kiseki restore --in-place`: rebuilds a single node's data directory from the metadata backup in its object store. */
 
 import { resolve } from "node:path";
-import { readCluster } from "#common/pki/cluster.ts";
+import { installCa } from "#common/pki/change-ca.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { writePlace } from "#node/chunks/place-file.ts";
 import { StoreClaim } from "#node/chunks/store-claim.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
+import { chooseCa } from "#node/recovery/backup/choose-ca.ts";
+import { describeShred, keepShreds, requireRevivable } from "#node/recovery/backup/keep-shreds.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "#node/recovery/backup/restore-metadata.ts";
-import { mergeRevocations, readRevocationSource } from "#node/recovery/backup/revocations.ts";
+import { mergeRevocations } from "#node/recovery/backup/revocations.ts";
+import { requireOneCluster } from "#node/recovery/backup/site-state.ts";
 import { openRecords } from "#node/recovery/cluster-store.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { RestoreOptions } from "./options.ts";
+import { readSources } from "./sources.ts";
 
 export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] {
   return tenants.flatMap(({ tenant, madeAt, namespaces, missing }) => [
@@ -30,9 +34,10 @@ export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] 
 
 /** @throws CommandError, NodeError, and system errors */
 export async function restoreInPlace(options: RestoreOptions): Promise<void> {
-  const { from, dataDir, ca, revocationsFrom = [] } = options;
+  const { from, dataDir } = options;
   if (dataDir === undefined || options.backup !== undefined) throw new UsageError("--in-place needs --data-dir DIR, and takes no --backup");
-  if (ca === undefined)
+  const { ca: authority, states, revocations, revived } = readSources(options);
+  if (authority === undefined)
     throw new UsageError("--in-place: only the lost node's CA key decrypts its backup; give your copy of its pki directory with --ca DIR");
   if (!/^(s3|rados):\/\//.test(from))
     throw new CommandError(
@@ -40,22 +45,34 @@ export async function restoreInPlace(options: RestoreOptions): Promise<void> {
       "--from: with --in-place, expected the node's --chunks, s3://BUCKET/PREFIX or rados://POOL/NAMESPACE",
     );
   const access = accessOf({ ...options, chunks: from });
-  const authority = readCluster(resolve(ca));
-  const revocations = [ca, ...revocationsFrom].map((path) => readRevocationSource(resolve(path)));
+  requireOneCluster(authority.cluster, states);
+  const { ca, isNew } = await chooseCa(authority, states, null);
+  if (isNew) throw new Error(`${authority.name}: lacks the key of the site's latest CA; give another copy of the pki directory with --ca`);
   const directory = new DataDirectory(resolve(dataDir));
   process.umask(0o077);
   const stop = untilStopped();
   await using store = await openRecords(from, access);
   const job = buildDirectory(directory, async () => {
     const restored = await restoreMetadata(store.records, authority, directory, stop);
+    installCa(directory.pki, ca);
+    requireRevivable(
+      revived,
+      restored.tenants.map(({ tenant }) => tenant),
+    );
+    const shreddedSince = keepShreds(
+      directory,
+      [authority, ...states].flatMap(({ shredded }) => shredded),
+      revived,
+    );
     await mergeRevocations(directory, revocations);
     await writePlace(directory.chunksPlace, { ...access, chunks: from, cluster: authority.cluster });
     await new StoreClaim(store.records, new DirectoryTimeline(directory)).joinTerm();
-    return restored;
+    return { tenants: restored.tenants.filter(({ tenant }) => !shreddedSince.includes(tenant)), shreddedSince };
   });
   const report = await explainingInterruption(job, stop);
   const lines = [
     ...describeBackups(report.tenants),
+    ...report.shreddedSince.map(describeShred),
     `next: kiseki serve --data-dir ${directory.path}; check the data; then: kiseki gc --data-dir ${directory.path} --take-store`,
   ];
   process.stdout.write(options.json === true ? `${JSON.stringify(report)}\n` : lines.map((line) => `kiseki: ${line}\n`).join(""));

@@ -7,10 +7,10 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { handOver, otherOwnerOf } from "#common/process/hand-over.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
+import { describeShred } from "#node/recovery/backup/keep-shreds.ts";
 import { readPoints } from "#node/recovery/backup/point.ts";
-import { restoreBackup } from "#node/recovery/backup/restore.ts";
+import { type AccessReport, restoreBackup } from "#node/recovery/backup/restore.ts";
 import type { ObjectStoreAddress } from "#node/recovery/backup/restore-to-store.ts";
-import { type RevocationReport, readRevocationSource } from "#node/recovery/backup/revocations.ts";
 import type { BackupStore } from "#node/recovery/backup/store.ts";
 import { CORRUPT_CHUNKS } from "#node/recovery/backup/suspect-chunks.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
@@ -21,22 +21,24 @@ import { UsageError } from "../shared/usage-error.ts";
 import type { PlaceOptions, RestoreOptions } from "./options.ts";
 import { openPlace } from "./place.ts";
 import { restoreInPlace } from "./restore-in-place.ts";
+import { readSources } from "./sources.ts";
 
 /** @throws CommandError, and system errors */
 export async function restoreCommand(options: RestoreOptions): Promise<void> {
-  const { from, dataDir, backup, list, check, json, tenant, namespace, revocationsFrom = [] } = options;
+  const { from, dataDir, backup, list, check, json, tenant, namespace } = options;
   if ([dataDir !== undefined, list === true, check === true].filter(Boolean).length !== 1) {
     throw new UsageError("give one of --data-dir DIR, --list or --check");
   }
-  if (dataDir === undefined && revocationsFrom.length > 0) throw new UsageError("--revocations-from needs --data-dir DIR");
+  if (dataDir === undefined && (options.revocationsFrom ?? options.ca ?? options.reviveShredded) !== undefined)
+    throw new UsageError("--revocations-from, --ca and --revive-shredded need --data-dir DIR");
   if (namespace !== undefined && (tenant === undefined || dataDir === undefined))
     throw new UsageError("--namespace needs --tenant NAME and --data-dir DIR");
   if (tenant !== undefined && (list === true || options.inPlace === true))
     throw new UsageError("--list and --in-place cover all tenants; give them without --tenant");
   const chunkStore = chunkStoreOf(options);
   if (options.inPlace === true) return await restoreInPlace(options);
-  if (options.ca !== undefined || (chunkStore === undefined && (options.cephConf ?? options.cephUser) !== undefined))
-    throw new UsageError("--ca, --ceph-conf and --ceph-user need --in-place; the last two also go with --chunks");
+  if (chunkStore === undefined && (options.cephConf ?? options.cephUser) !== undefined)
+    throw new UsageError("--ceph-conf and --ceph-user need --in-place or --chunks");
   process.umask(0o077);
   const { store, name: source } = await openPlace("--from", from, options);
   if (list === true) {
@@ -54,7 +56,7 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
     chunkStore,
     point: backup ?? null,
     selection: tenant === undefined ? undefined : { tenant, namespace: namespace ?? null },
-    revocations: revocationsFrom.map((path) => readRevocationSource(resolve(path))),
+    ...readSources(options),
     stop,
     onProgress: ({ chunks, chunksDone, bytes }) =>
       line.show(chunksDone, chunks, () => `${humanCount(chunksDone)} of ${counted(chunks, "chunk")} (${humanBytes(bytes)})`),
@@ -69,7 +71,7 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
     const { name, namespaces, chunks } = report;
     const what = `backup ${name}: ${counted(namespaces, "namespace")}, ${counted(chunks, "chunk")}`;
     process.stdout.write(`kiseki: ${what}${target === null ? " read" : ` restored; next: kiseki serve --data-dir ${target}`}\n`);
-    if (target !== null && report.revocations !== undefined) printRevocations(report.revocations, report.madeAt, join(target, "pki"));
+    if (target !== null && report.revocations !== undefined) printAccess(report.revocations, report.madeAt, target);
   }
   if (report.damages > 0)
     throw new CommandError(ExitStatus.failure, `${source}: the backup has ${counted(report.damages, "corrupt item")}, listed above`);
@@ -94,7 +96,23 @@ function chunkStoreOf(options: RestoreOptions): ObjectStoreAddress | undefined {
   return { chunks: chunks.replace(/\/$/, ""), access };
 }
 
-function printRevocations({ merged, accepted, shreddedSince, caFrom }: RevocationReport, madeAt: string, pki: string): void {
+function describeCa({ caFrom, tenantsToRenew }: AccessReport, madeAt: string, dataDir: string): string[] {
+  if (caFrom !== undefined) return [`kiseki: the CA was replaced after the backup, so the node has the later one from ${caFrom}`];
+  if (tenantsToRenew === undefined)
+    return [
+      `kiseki: warning: the node has the CA of ${madeAt}; if you have replaced it since then, first run: kiseki certificate replace-ca --ca ${join(dataDir, "pki")}`,
+    ];
+  return [
+    "kiseki: warning: the CA's key was not available, so the node has a new CA; to keep the CA, restore into an empty directory with --ca PATH",
+    "kiseki: renew each tenant's credentials file, or a copy of it if the original site still runs:",
+    ...tenantsToRenew.map((tenant) => `  kiseki tenant renew ${tenant} --data-dir ${dataDir} --credentials FILE`),
+    `kiseki: then create new issuers, grants and dashboard certificates, and keep a copy of ${join(dataDir, "pki")}`,
+  ];
+}
+
+function printAccess(report: AccessReport, madeAt: string, dataDir: string): void {
+  const { merged, accepted, shreddedSince } = report;
+  const pki = join(dataDir, "pki");
   const lines: string[] = [];
   if (merged.length > 0) {
     lines.push(`kiseki: still revoked: ${counted(merged.length, "certificate")} revoked after the backup`);
@@ -103,10 +121,7 @@ function printRevocations({ merged, accepted, shreddedSince, caFrom }: Revocatio
       merged.map(({ tenant, serial }) => `  ${serial}${tenant === null ? "" : `  tenant ${tenant}`}`),
     );
   }
-  for (const tenant of shreddedSince)
-    lines.push(
-      `kiseki: warning: tenant ${tenant} was shredded after the backup, and its keys are back; shred it again with kiseki tenant shred`,
-    );
+  for (const tenant of shreddedSince) lines.push(`kiseki: ${describeShred(tenant)}`);
   if (accepted.length > 0) {
     pushAll(lines, [
       `kiseki: warning: the node accepts these certificates and any issued after ${madeAt}, even if they were revoked since then:`,
@@ -114,11 +129,7 @@ function printRevocations({ merged, accepted, shreddedSince, caFrom }: Revocatio
       `kiseki: repeat any such revocation before you start the node: kiseki tenant revoke TENANT --ca ${pki} --serial SERIAL --force`,
     ]);
   }
-  lines.push(
-    caFrom === undefined
-      ? `kiseki: warning: the node has the CA of ${madeAt}; if you have replaced it since then, first run: kiseki certificate replace-ca --ca ${pki}`
-      : `kiseki: the CA was replaced after the backup, so the node has the later one from ${caFrom}`,
-  );
+  pushAll(lines, describeCa(report, madeAt, dataDir));
   for (const line of lines) process.stdout.write(`${line}\n`);
 }
 

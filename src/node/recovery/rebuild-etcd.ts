@@ -7,6 +7,7 @@
 import { forEachConcurrently } from "#common/async/concurrently.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { messageOf } from "#common/message-of.ts";
 import { readCluster } from "#common/pki/cluster.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
@@ -23,9 +24,11 @@ import { Key } from "#node/cluster/layout/key-layout.ts";
 import { OtherCa, readRecordedCa } from "#node/cluster/membership/cluster-ca.ts";
 import { EtcdTimeline } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { timeOf } from "#node/datadir/timeline.ts";
+import { describeShred, keepShreds } from "./backup/keep-shreds.ts";
+import { MetadataObjects } from "./backup/metadata-objects.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "./backup/restore-metadata.ts";
+import { readDirectoryStates } from "./backup/site-state.ts";
 import { openRecords } from "./cluster-store.ts";
 import type { ImportedChunks } from "./import-chunks.ts";
 import { type ImportJob, importDirectory } from "./import-directory.ts";
@@ -86,7 +89,7 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
     const { place: _, cacheMaxBytes: __, ...access } = job.chunks;
     if (parseChunksPlace(file.chunks) !== null)
       await writePlace(directory.chunksPlace, { ...access, chunks: file.chunks, cluster: file.cluster });
-    await keepShreds(file, etcd, directory);
+    for (const tenant of keepShreds(directory, await findShreds(job, etcd, store.records))) job.onCorruption(describeShred(tenant));
     const prefix = prefixOf(file);
     // The grants in etcd may be newer than the backup or the disks.
     await downloadGrants(etcd, prefix, directory.pki);
@@ -136,16 +139,18 @@ async function requireUsefulDisks([newest]: readonly NodeDisk[], timeline: EtcdT
     );
 }
 
-/** A shred that etcd still knows of stays in force. */
-async function keepShreds(file: ClusterFile, etcd: EtcdClient, directory: DataDirectory): Promise<void> {
+/** The shreds that etcd, a disk or the metadata backup knows of. A disk misses those that happened while its node was down. */
+async function findShreds(job: RecoverJob, etcd: EtcdClient, records: StoreRecords): Promise<string[]> {
+  const { file, from, dataDir, onCorruption: warn } = job;
   const start = prefixOf(file) + Key.shredded.below();
   const shredded = (await etcd.list(start, { keysOnly: true })).values.map(({ key }) => key.slice(start.length));
-  const database = new NodeDatabase(directory.database);
-  try {
-    for (const tenant of shredded) if (!database.isShredded(tenant)) database.shred(tenant);
-  } finally {
-    database.close();
+  const objects = new MetadataObjects(records, file.ca.key);
+  for (const tenant of from.length > 0 ? new DataDirectory(dataDir).tenantNames() : []) {
+    // A corrupt metadata backup must not prevent a recovery from disks.
+    const backup = await objects.tenant(tenant).catch((error: unknown) => void warn(`warning: ${messageOf(error)}`));
+    if (backup?.isShredded === true) shredded.push(tenant);
   }
+  return [...shredded, ...readDirectoryStates(from, warn).flatMap((state) => state.shredded)];
 }
 
 async function findInPlace(wanted: ImportedChunks, node: string): Promise<{ chunks: number; missing: number }> {

@@ -143,7 +143,7 @@ export class BusyDay {
       const [sinceMs, dataDir] = [Date.now(), tempDirectory("restored-")];
       const [, name] = /backup (\S+Z)/.exec(await site.kiseki("backup", "--data-dir", site.node.dataDir, "--to", this.#backups));
       return async () => {
-        await site.kiseki("restore", "--from", this.#backups, "--backup", name, "--data-dir", dataDir);
+        await site.kiseki("restore", "--from", this.#backups, "--backup", name, "--data-dir", dataDir, "--ca", site.node.dataDir);
         await using restored = await TestNode.start({ dataDir });
         return await site.lostAt(restored, sinceMs);
       };

@@ -41,12 +41,13 @@ function parseKeys(file: Uint8Array): BackedUpKeys {
   };
 }
 
-/** `path` is a closed copy of node.db. @throws SQLite and system errors */
+/** `path` is a node.db, whose WAL is ignored. @throws SQLite and system errors */
 export function readKeys(path: string): BackedUpKeys {
   return parseKeys(readFileSync(path));
 }
 
-async function readKeysOfPoint(store: BackupStore, name: string, { files }: Point): Promise<BackedUpKeys | string> {
+/** Returns the cause if the backup's node.db is corrupt. @throws the store's errors */
+export async function readKeysOfPoint(store: BackupStore, name: string, { files }: Point): Promise<BackedUpKeys | string> {
   try {
     const file = Buffer.concat(await Array.fromAsync(store.read(pointPath(name, NODE_DATABASE))));
     const isIntact = Bun.SHA256.hash(file, "hex") === files.find(({ path }) => path === NODE_DATABASE)?.sha256;

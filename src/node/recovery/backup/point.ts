@@ -2,7 +2,7 @@
  * The layout of a backup:
  *
  *     points/<time>/backup.json                       the manifest, written last: without it the point is incomplete
- *     points/<time>/node.db  pki/...  policy.json     as in the data directory
+ *     points/<time>/node.db  pki/...  policy.json     as in the data directory, without private keys
  *     points/<time>/tenants/<tenant>/namespaces/...   a database has its -sums only if it has bad pages
  *     points/<time>/tenants/<tenant>/chunks.ids       the sorted ids of all chunks that it needs, 32 bytes each
  *     chunks/<tenant>/<2 hex>/<64 hex>                deduplicated across points, as in the data directory

@@ -4,6 +4,8 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync
 import { basename, join, relative } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
+import { installCa, revokeRecorded } from "#common/pki/change-ca.ts";
+import { listTenants } from "#common/pki/cluster.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
 import { addSums } from "#common/sqlite/database-files.ts";
 import { removeSums } from "#common/sqlite/page-sums.ts";
@@ -15,13 +17,16 @@ import { overwriteFile } from "#node/datadir/overwrite-file.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { copyChunks } from "../copy-chunks.ts";
 import { moveDirectory } from "../move/copy-journal.ts";
+import { chooseCa } from "./choose-ca.ts";
 import { openFilesTarget, readFrom } from "./chunk-files.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { holdPoint, requirePoint } from "./held-point.ts";
+import { keepShreds, requireRevivable } from "./keep-shreds.ts";
 import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
 import { type ObjectStoreAddress, openRestoredStore, type RestoredStore } from "./restore-to-store.ts";
 import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
-import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select } from "./selection.ts";
+import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select, withoutTenants } from "./selection.ts";
+import { readBackupCa, readLaterStates, requireOneCluster, type SiteState } from "./site-state.ts";
 import type { BackupStore } from "./store.ts";
 import { markCorrupt } from "./suspect-chunks.ts";
 
@@ -37,9 +42,25 @@ export interface RestoreJob {
   readonly selection?: Selection | undefined;
   /** Merged into the restored directory, with those of all later backups. */
   readonly revocations?: readonly RevocationSource[];
+  /** The CA and the shreds of the sources in `revocations`. */
+  readonly states?: readonly SiteState[];
+  /** The source of --ca. The restored directory gets its CA, or the restore fails. */
+  readonly ca?: SiteState | undefined;
+  /** The tenants that are restored even if they were shredded after the backup. */
+  readonly revived?: readonly string[];
   readonly stop: AbortSignal;
   readonly onProgress: (progress: { readonly chunks: number; readonly chunksDone: number; readonly bytes: number }) => void;
   readonly onCorruption: (line: string) => void;
+}
+
+/** Who has access to the restored directory. */
+export interface AccessReport extends RevocationReport {
+  /** The tenants that were shredded after the backup, and stay shredded. */
+  readonly shreddedSince: readonly string[];
+  /** The source of a later CA than the backup's, if the directory has got one. */
+  readonly caFrom?: string;
+  /** Present if the restore has created a new CA: the tenants whose credentials need a new certificate. */
+  readonly tenantsToRenew?: readonly string[];
 }
 
 export interface RestoreReport {
@@ -49,7 +70,7 @@ export interface RestoreReport {
   readonly damages: number;
   readonly madeAt: string;
   /** The report on revocations, which is absent when nothing was written. */
-  readonly revocations?: RevocationReport;
+  readonly revocations?: AccessReport;
 }
 
 /** Restored data stays after a failure, and the next run resumes. @throws Error, one line; system errors */
@@ -84,18 +105,25 @@ async function restorePoint(
 ): Promise<RestoreReport> {
   const { selection } = job;
   const part = partOf(job);
-  const point = selection === undefined ? whole : await select(job.store, name, whole, selection);
-  if (directory === null) return await put(job, name, point, null);
-  const { revocations: given = [] } = job;
-  const foreign = given.find(({ cluster }) => cluster !== null && cluster !== point.cluster);
-  if (foreign !== undefined)
-    throw new Error(`${foreign.name}: belongs to cluster ${foreign.cluster}, but the backup belongs to ${point.cluster}`);
+  const selected = selection === undefined ? whole : await select(job.store, name, whole, selection);
+  if (directory === null) return await put(job, name, selected, null);
+  const { store, revocations: given = [], states = [], ca: caSource = null, revived = [], onCorruption: warn } = job;
+  const named = caSource === null ? states : [...states, caSource];
+  requireOneCluster(whole.cluster, named);
+  const later = [...points].filter(([other]) => other > name);
+  const known = [...named, ...(await readLaterStates(store, later, warn))];
+  const { ca, isNew, ...origin } = await chooseCa(await readBackupCa(store, name, whole), known, caSource);
+  requireRevivable(revived, selected.tenants);
+  const shredded = new Set(known.flatMap((state) => state.shredded)).difference(new Set(revived));
+  if (selection !== undefined && shredded.has(selection.tenant))
+    throw new Error(`tenant ${selection.tenant} was shredded; to restore it all the same, add --revive-shredded ${selection.tenant}`);
+  const point = withoutTenants(selected, shredded);
   mkdirSync(directory.path, { recursive: true, mode: 0o700 });
   using _owner = keepingOwner(directory.path, "all");
   if (![name, ""].includes(readBegun(directory).begun)) discardBegun(directory);
   writeFileSync(directory.restoring, part === "" ? name : `${name}\n${part}`);
-  // An interrupted run may have had another store.
-  rmSync(directory.chunksPlace, { force: true });
+  // An interrupted run may have had another store or CA, and may have shredded other tenants.
+  for (const path of [directory.chunksPlace, directory.pki, `${directory.database}-wal`]) rmSync(path, { recursive: true, force: true });
   await using chunkStore = job.chunkStore && (await openRestoredStore(job.chunkStore, directory, point));
   const databases = point.files.filter(({ path }) => path.endsWith(".db")).map(({ path }) => join(directory.path, path));
   // An interrupted run may have changed a database that is now written again.
@@ -104,10 +132,21 @@ async function restorePoint(
   // Before the directory can be served.
   if (selection !== undefined) keepOnlyTenant(directory, selection.tenant);
   for (const database of databases) await addSums(database);
-  const revocations = await mergeRevocations(directory, given, laterBackups(job.store, points, name, job.onCorruption));
+  // A backup has no empty directories.
+  mkdirSync(join(directory.pki, "tenants"), { recursive: true, mode: 0o700 });
+  installCa(directory.pki, ca);
+  const shreddedSince = keepShreds(directory, shredded, revived);
+  const merged = await mergeRevocations(directory, given, laterBackups(store, later, warn));
+  const revocations = { ...merged, shreddedSince, ...(isNew ? retireFormerCa(directory) : origin) };
   await chunkStore?.finish();
   rmSync(directory.restoring);
   return { ...report, revocations };
+}
+
+/** A new CA accepts no earlier certificate. */
+function retireFormerCa({ pki }: DataDirectory): Pick<AccessReport, "accepted" | "tenantsToRenew"> {
+  revokeRecorded(pki);
+  return { accepted: [], tenantsToRenew: listTenants(pki).flatMap(({ tenant, shredded }) => (shredded === undefined ? tenant : [])) };
 }
 
 function choose(points: ReadonlyMap<string, Point>, wanted: string | null): [string, Point] {
