@@ -218,10 +218,10 @@ test.each(["data", "results"] as const)(
   },
 );
 
-test("[JOB-7] a writer of the results that outlasts --linger gives 125", async () => {
-  const job = start([...own, ...SNAPSHOT, "--linger", "0s"], `exec 5> $2/open; (${WAIT}) &`);
-  const stderr = expect.stringMatching(new RegExp(`${job.results}: .* still has a file open for writing`));
-  expect(await job.result()).toEqual({ ...SUCCEEDED, status: 125, stderr, left: [job.results] });
+test("[JOB-7, JOB-11] a process that outlasts --linger gives 125, and keeps both mounts", async () => {
+  const job = start([...own, ...SNAPSHOT, "--linger", "0s"], `(${WAIT}) &`);
+  const stderr = expect.stringContaining(`${job.results}: flushed; still mounted`);
+  expect(await job.result()).toMatchObject({ status: 125, stderr });
   job.proceed();
-  await until(() => mountProcesses(job.results).length === 0, "the mount's end");
+  for (const path of [job.data, job.results]) await runOk(KISEKI, ["umount", path]);
 });

@@ -189,14 +189,30 @@ test("a background process is waited for; a crash of the mount process meanwhile
 });
 
 test.each([
-  ["writer", ">", 125, "still has a file open for writing"],
-  ["reader", "<", 0, "flushed and detached"],
-])("a %s that outlasts --linger keeps its file, and is reported", async (name, redirection, status, message) => {
-  const job = await start(`echo early > "$1/${name}"; exec 5${redirection}"$1/${name}"; (${WAIT}) &`, ["--linger", "0s"]);
-  expect(await job.result()).toEqual({ status, stderr: expect.stringContaining(message) });
-  expect([isMounted(job.path), mountProcesses(job.path).length]).toEqual([false, 1]);
+  ["writer", 'exec 5> "$1/open"'],
+  ["reader", 'exec 5< "$1/early-reader"'],
+  ["sleeper", "true"],
+])("[JOB-11] a %s that outlasts --linger gives 125, and its late writes reach the mount", async (name, use) => {
+  const late = `(${WAIT}; echo late > "$1/late-${name}"; exec 5>&-; touch "$2/done") &`;
+  const job = await start(`echo early > "$1/early-${name}"; ${use}; ${late}`, ["--linger", "0s"]);
+  expect(await job.result()).toEqual({ status: 125, stderr: expect.stringMatching(/flushed; still mounted, because process \d+/) });
+  expect(await stored(`early-${name}`)).toBe("early\n");
   job.proceed();
-  await until(() => mountProcesses(job.path).length === 0, "the mount's end");
+  await until(() => existsSync(join(job.local, "done")), "the late write");
+  await runOk(KISEKI, ["umount", job.path]);
+  expect([await stored(`late-${name}`), readdirSync(job.path)]).toEqual(["late\n", []]);
+});
+
+test("[JOB-11] a killed mount stays too, so that a late write fails", async () => {
+  const late = `(until [ -e "$2/late" ] || [ ! -d "$2" ]; do sleep 0.05; done; touch "$1/bare" 2> "$2/error"; touch "$2/done") &`;
+  const job = await start(`${late} ${WAIT}`, ["--linger", "0s", ...ownCacheArguments()]);
+  await untilDead(killClient(job.path));
+  job.proceed();
+  expect(await job.result()).toEqual({ status: 125, stderr: expect.stringContaining("unflushed data is lost; still mounted") });
+  writeFileSync(join(job.local, "late"), "");
+  await until(() => existsSync(join(job.local, "done")), "the late write");
+  await runOk(KISEKI, ["umount", job.path]);
+  expect([readFileSync(join(job.local, "error"), "utf8"), readdirSync(job.path)]).toEqual([expect.stringContaining("not connected"), []]);
 });
 
 test.each([

@@ -1,6 +1,6 @@
 /** The child processes of kiseki run, including the orphans that it adopts as a subreaper. */
 
-import { existsSync, constants as fileConstants, readdirSync, readFileSync, readlinkSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { REALTIME_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
 import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
@@ -17,6 +17,8 @@ const NPTL_SIGNALS = [32, 33];
 const RUNTIME_IGNORES = [constants.signals.SIGPIPE, constants.signals.SIGXFSZ, ...NPTL_SIGNALS];
 /** A mount's own processes are adopted too after a crash of one of them. They are not the command's. */
 const MOUNT_COMMANDS = ["mount-process", "mount-keeper", "mount-lister", "mount-probe", "mount-path-check"];
+/** These outlive a command on purpose, and write to no mount. */
+const DAEMON_COMMANDS = [...MOUNT_COMMANDS, "stage-process", "snapshot-guard"];
 
 export interface ProcessInfo {
   readonly pid: number;
@@ -66,9 +68,11 @@ export function processInfo(pid: number): ProcessInfo | null {
   }
 }
 
-export function isMountProcess(pid: number): boolean {
+export const isMountProcess = (pid: number): boolean => runsOneOf(pid, MOUNT_COMMANDS);
+
+function runsOneOf(pid: number, commands: readonly string[]): boolean {
   try {
-    return MOUNT_COMMANDS.includes(readFileSync(`/proc/${pid}/cmdline`, "latin1").split("\0")[1] ?? "");
+    return commands.includes(readFileSync(`/proc/${pid}/cmdline`, "latin1").split("\0")[1] ?? "");
   } catch {
     return false;
   }
@@ -82,32 +86,14 @@ function hiddenChildren(): ProcessInfo[] {
   return pids.filter((pid) => startTicksOf(pid) === HIDDEN).map((pid) => ({ pid, name: "hidden", parent: process.pid, group: 0 }));
 }
 
-/** The live descendants of this process, parents first, without `excluded` and without mounts. */
+/** The live descendants of this process, parents first, without `excluded`, mounts and staging daemons. */
 export function descendants(excluded: readonly (number | null | undefined)[]): ProcessInfo[] {
   const visible = readdirSync("/proc").flatMap((name) => (/^\d+$/.test(name) ? (processInfo(Number(name)) ?? []) : []));
   const all = [...visible, ...hiddenChildren()];
   const byParent = Map.groupBy(all, ({ parent }) => parent);
   const below = (parent: number): ProcessInfo[] =>
     (byParent.get(parent) ?? [])
-      .filter(({ pid }) => !excluded.includes(pid) && !isMountProcess(pid))
+      .filter(({ pid }) => !excluded.includes(pid) && !runsOneOf(pid, DAEMON_COMMANDS))
       .flatMap((it) => [it, ...below(it.pid)]);
   return below(process.pid);
-}
-
-/** Whether a process has a file below `directory` open for writing. One that cannot be inspected is assumed to. */
-export function writesBelow(pid: number, directory: string): boolean {
-  const isWriter = (fd: string): boolean => {
-    try {
-      if (!readlinkSync(`/proc/${pid}/fd/${fd}`).startsWith(`${directory}/`)) return false;
-      const flags = Number.parseInt(/^flags:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/fdinfo/${fd}`, "latin1"))?.[1] ?? "0", 8);
-      return (flags & (fileConstants.O_WRONLY | fileConstants.O_RDWR)) !== 0;
-    } catch {
-      return false; // closed meanwhile
-    }
-  };
-  try {
-    return readdirSync(`/proc/${pid}/fd`).some(isWriter);
-  } catch {
-    return startTicksOf(pid) !== null;
-  }
 }
