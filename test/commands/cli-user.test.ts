@@ -180,11 +180,11 @@ test("a user stages a dataset with a daemon, runs a command on a mount that adop
     /mnt/kiseki run /mnt/mnt ${where} --cache-pool-id "$pool" -- bash -ec '
       staged() { /mnt/kiseki info "/mnt/mnt/$1/f" --json | grep -o "staged[^,]*"; }
       staged train; seq 100000 | cmp - /mnt/mnt/train/f
-      /mnt/kiseki warmup /mnt/mnt/test > /dev/null; staged test; seq 200000 | cmp - /mnt/mnt/test/f
+      /mnt/kiseki warmup /mnt/mnt/test > /dev/null; staged test; /mnt/kiseki stage /mnt/mnt/test > /dev/null; staged test; seq 200000 | cmp - /mnt/mnt/test/f
       /mnt/kiseki stage --release /mnt/mnt/test > /dev/null; staged test
       exit 7' || echo "status $?"
     ls -A /mnt/mnt`);
-  expect(result).toMatchObject({ status: 0, stdout: 'staged":"/train"\nstaged":"/test"\nstaged":null\nstatus 7\n' });
+  expect(result).toMatchObject({ status: 0, stdout: 'staged":"/train"\nstaged":null\nstaged":"/test"\nstaged":null\nstatus 7\n' });
 });
 
 test("allow_other needs user_allow_other in /etc/fuse.conf, and the message says so", async () => {

@@ -56,7 +56,11 @@ test("du counts names that are not UTF-8, and prints them escaped", async () => 
 
 test("info, warmup, stage and profile take and print such names", async () => {
   const dataset = "/names/caf\udce9";
-  expect(await objects(`kiseki warmup --json "m/names/$BAD"; kiseki info --json "m/names/$BAD/sub/$BAD"`)).toMatchObject([
+  expect(
+    await objects(
+      `kiseki warmup --json "m/names/$BAD"; kiseki stage "m/names/$BAD" > /dev/null; kiseki info --json "m/names/$BAD/sub/$BAD"`,
+    ),
+  ).toMatchObject([
     { path: dataset, files: 1 },
     { path: `${m.path}${dataset}/sub/caf\udce9`, size: "6", staged: dataset },
   ]);

@@ -102,6 +102,69 @@ test("[STAGE-2] a mount's own changes to its staged dataset are visible at once,
   await unmountAll(other, mount);
 });
 
+const python = (script: string, ...args: string[]): Promise<string> =>
+  runOk("python3", ["-c", `import fcntl, os, sys\n${script}`, ...args]);
+/** Ways to add 1 to the number in a file. */
+const INCREMENTS = {
+  "flock(1)": (path: string) => sh(`flock "$1" sh -c 'n=$(cat "$0"); echo $((n + 1)) > "$0"' "$1"`, path),
+  "flock(1) and a rename": (path: string) => sh(`flock "$1" sh -c 'echo $(($(cat "$0") + 1)) > "$0.new"; mv "$0.new" "$0"' "$1"`, path),
+  "an open for writing": (path: string) =>
+    python("f = open(sys.argv[1], 'r+'); n = int(f.read()); f.seek(0); print(n + 1, file=f); f.close()", path),
+  "a shared fcntl lock": (path: string) =>
+    python("f = open(sys.argv[1]); fcntl.lockf(f, fcntl.LOCK_SH); n = int(f.read()); print(n + 1, file=open(sys.argv[1], 'w'))", path),
+};
+
+test("[STAGE-17] a lock or an open for writing shows the current version of a staged file", async () => {
+  await using other = await TestMount.mount(node);
+  await using mount = await TestMount.mount(node);
+  for (const [how, add] of Object.entries(INCREMENTS)) {
+    for (const addThere of [INCREMENTS["flock(1)"], INCREMENTS["flock(1) and a rename"]]) {
+      const name = `set${++directories}`;
+      const [here, there] = [join(mount.path, name, "counter"), join(other.path, name, "counter")];
+      await sh('mkdir "$1"; echo 9 > "$1/counter"; sync "$1"', join(other.path, name));
+      await stage(poolOf(mount), `/${name}`);
+      expect(await sh('cat "$1"', here)).toBe("9\n");
+      for (const round of [addThere, INCREMENTS["flock(1) and a rename"]]) {
+        await round(there);
+        // A descriptor of a replaced file is stale, as on NFS, so the application must open the name again.
+        await add(here).catch((error) => (/fcntl.lockf.*Stale file handle/s.test(error.message) ? add(here) : Promise.reject(error)));
+      }
+      expect([how, await sh('cat "$1"', there)]).toEqual([how, "13\n"]);
+    }
+  }
+  await unmountAll(other, mount);
+});
+
+test("[STAGE-17] a lock leaves an unchanged file staged, and a file that is open for writing is not staged", async () => {
+  await using other = await TestMount.mount(node);
+  await using mount = await TestMount.mount(node);
+  const name = `set${++directories}`;
+  const [here, there] = [join(mount.path, name), join(other.path, name)];
+  await sh('mkdir "$1"; cd "$1"; for name in locked open rotated; do echo old > $name; done; sync .', there);
+  const open = openSync(join(here, "open"), "r+");
+  try {
+    await stage(poolOf(mount), `/${name}`);
+    await sh('flock -s "$1/locked" true', here);
+    await sh('cd "$1"; echo new > locked; echo new > open; mv rotated rotated.1; echo new > rotated', there);
+    expect([await sh('cat "$1/locked"', here), readFileSync(open, "utf8")]).toEqual(["old\n", "new\n"]);
+  } finally {
+    closeSync(open);
+  }
+  await sh('echo mine >> "$1/rotated"', here);
+  expect(await sh('cd "$1"; cat rotated.1 rotated', there)).toBe("old\nnew\nmine\n");
+  // A file that has left the dataset earlier is renamed later.
+  await stage(poolOf(mount), `/${name}`);
+  await sh(': >> "$1/rotated"', here);
+  await sh('cd "$1"; mv rotated rotated.2; echo newer > rotated', there);
+  await sh('echo mine >> "$1/rotated"', here);
+  expect(await sh('cat "$1/rotated"', there)).toBe("newer\nmine\n");
+  await stage(poolOf(mount), `/${name}`);
+  await sh(': >> "$1/rotated"', here);
+  await sh('cd "$1"; mv rotated rotated.3', there);
+  expect(await sh('ls -l "$1"', here)).toBe(await sh('ls -l "$1"', there));
+  await unmountAll(other, mount);
+});
+
 test("[STAGE-3] with the node stopped, everything in a dataset can be listed and read, mapped too", async () => {
   await using other = await TestMount.mount(node);
   const name = await makeDataset(other);
@@ -221,7 +284,7 @@ test("[STAGE-7] the targets of symbolic links are staged with their dataset, and
       at.path,
     );
   const expected = await read(other);
-  const { status, stdout, stderr } = await run(KISEKI, ["warmup", "--json", join(mount.path, "hub/snapshots/abc")]);
+  const { status, stderr } = await run(KISEKI, ["stage", join(mount.path, "hub/snapshots/abc")]);
   expect(
     stderr
       .split("\n")
@@ -236,7 +299,7 @@ test("[STAGE-7] the targets of symbolic links are staged with their dataset, and
       "parent: not staged: its target .. contains the dataset; stage it instead",
     ].map((line) => `kiseki: /hub/snapshots/abc/${line}`),
   );
-  expect([status, JSON.parse(stdout).bytes]).toEqual([0, 400_007]);
+  expect([status, (await controlOf(poolOf(mount)).status()).datasets[0]?.bytes]).toEqual([0, 400_007]);
   await other.unmount();
   await own.stop();
   expect(await read(mount)).toBe(expected);

@@ -70,6 +70,7 @@ describe.each([
       expect(await run(KISEKI, args)).toEqual(expected);
     }
     expect(await json("warmup", join(mount.path, "set"))).toMatchObject({ files: 1, bytes: 588_895 });
+    await kiseki("stage", join(mount.path, "set"));
     expect(await json("cache", "wipe", mount.path)).toMatchObject({ datasets: 1 });
     if (!isFirst) return;
     const refused = await run(KISEKI, ["mount", "--replace", mount.path]);

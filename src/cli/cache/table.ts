@@ -66,12 +66,13 @@ function policy(values: CacheStats["policy"]): string[] {
 
 function datasets(staged: CacheStats["datasets"]): string[] {
   if (staged.length === 0) return [];
-  const rows = staged.map(({ path, state, files, bytes, keptPool }) => [
+  const rows = staged.map(({ path, state, files, bytes, keptPool, warmed }) => [
     `  ${printable(path)}`,
     state,
     `${counted(files, "file")}`,
     humanBytes(bytes),
     ...(keptPool === undefined ? [] : ["in a kept pool"]),
+    ...(warmed === true ? ["warmed"] : []),
   ]);
   return ["staged", ...columns(rows)];
 }

@@ -11,7 +11,7 @@ import { say } from "./say.ts";
 export async function stageDatasets(mountpoint: string, texts: readonly string[], stop: AbortSignal): Promise<void> {
   const paths = new Set(texts.map((text) => pathOfDataset(mountpoint, text)));
   const pool = await poolOfMount(mountpoint);
-  const complete = pool.status.datasets.filter(({ state }) => state === "complete").map(({ path }) => path);
+  const complete = pool.status.datasets.filter(({ state, warmed }) => state === "complete" && warmed !== true).map(({ path }) => path);
   for (const path of paths.difference(new Set(complete))) {
     const { files, bytes } = await stageInto(pool, path, { timeoutMs: null, stop });
     say(`staged ${path}: ${counted(files, "file")}, ${humanBytes(bytes)}`);

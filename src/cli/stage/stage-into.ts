@@ -30,6 +30,8 @@ export interface StageIntoOptions {
   readonly stop: AbortSignal;
   /** --verify. */
   readonly verify?: boolean;
+  /** See StageOptions. A process of 0.10.0 refuses it with ControlUnsupported. */
+  readonly warms?: boolean;
 }
 
 /**
@@ -41,7 +43,7 @@ export async function stageInto(
   path: string,
   options: StageIntoOptions,
 ): Promise<ReportedDataset> {
-  const { timeoutMs, stop, verify = false } = options;
+  const { timeoutMs, stop, verify = false, warms = false } = options;
   using line = new ProgressLine(`staging ${printable(path)}`, false);
   const rate = new RateMeter();
   const request = { path, ...(timeoutMs !== null && { timeoutSeconds: timeoutMs / 1_000 }), ...(verify && { verify }) };
@@ -54,7 +56,7 @@ export async function stageInto(
     return new CommandError(ExitStatus.failure, `${path}: interrupted${sequel}`, { cause });
   };
   try {
-    for await (const event of pool.client.stage(request, stop)) {
+    for await (const event of pool.client.stage(request, stop, warms)) {
       if (event.type === "progress") {
         reached = event.progress;
         const { progress } = event;

@@ -140,8 +140,8 @@ export class ControlClient {
   }
 
   /** Stages; aborting `signal`, or leaving the loop, cancels it. The last event is "done" or "failed". */
-  async *stage(request: z.input<typeof stageRequestSchema>, signal: AbortSignal): AsyncGenerator<StageEvent> {
-    const response = await this.#post("/stage", request, signal);
+  async *stage(request: z.input<typeof stageRequestSchema>, signal: AbortSignal, warms = false): AsyncGenerator<StageEvent> {
+    const response = await this.#post(warms ? "/warmup" : "/stage", request, signal);
     if (response.body === null) return;
     const decoder = new TextDecoder();
     let rest = "";

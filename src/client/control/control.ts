@@ -6,6 +6,7 @@
  *     GET  /status    PoolStatus
  *     POST /wipe      {}                        -> WipeReport
  *     POST /stage     {path, timeoutSeconds?, verify?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
+ *     POST /warmup    like /stage, but the dataset hides no change. It is a route, because 0.10.0 would ignore a field
  *     POST /release   {path} or {all: true}     -> ReleaseReport
  *     POST /yield     {bytes}                   -> Yielded: frees unpinned disk space for another pool
  *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
@@ -129,6 +130,8 @@ export interface StageControlOptions {
   readonly timeoutMs?: number;
   /** See RunOptions. */
   readonly verifies?: boolean;
+  /** See StageOptions. */
+  readonly warms?: boolean;
   readonly onProgress: (progress: StageProgress) => void;
 }
 

@@ -127,6 +127,7 @@ function routesOf(target: ControlTarget, describe: ControlServerOptions["describ
     },
     "/yield": { POST: async (request) => Response.json(await target.yieldSpace((await bodyOf(request, yieldRequestSchema)).bytes)) },
     "/stage": { POST: withoutTimeout(async (request) => stage(target, request, describe)) },
+    "/warmup": { POST: withoutTimeout(async (request) => stage(target, request, describe, true)) },
     "/handover": {
       POST: async (request) => {
         const { socket } = await bodyOf(request, handOverRequestSchema);
@@ -223,7 +224,12 @@ async function release(target: ControlTarget, request: z.infer<typeof releaseReq
 }
 
 /** Streams a line of JSON for each event. The client cancels by closing the connection. */
-async function stage(target: ControlTarget, request: Request, describe: ControlServerOptions["describe"]): Promise<Response> {
+async function stage(
+  target: ControlTarget,
+  request: Request,
+  describe: ControlServerOptions["describe"],
+  warms = false,
+): Promise<Response> {
   const { path, timeoutSeconds, verify } = await bodyOf(request, stageRequestSchema);
   await target.restoreFiles?.();
   const staging = target.staging();
@@ -241,13 +247,12 @@ async function stage(target: ControlTarget, request: Request, describe: ControlS
         progress = reached;
       };
       const timer = setInterval(() => send({ type: "progress", progress }), PROGRESS_INTERVAL_MS);
-      const last = await stageTo(staging, path, { signal, onProgress, ...deadline, ...(verify && { verifies: verify }) }).catch(
-        (error): StageEvent => {
-          const { message, exitStatus } = describe(error);
-          const reason = error instanceof StagingError ? error.code : undefined;
-          return { type: "failed", error: { code: failureNameOf(error), reason, message, exitStatus } };
-        },
-      );
+      const options = { signal, onProgress, ...deadline, ...(verify && { verifies: verify }), ...(warms && { warms }) };
+      const last = await stageTo(staging, path, options).catch((error): StageEvent => {
+        const { message, exitStatus } = describe(error);
+        const reason = error instanceof StagingError ? error.code : undefined;
+        return { type: "failed", error: { code: failureNameOf(error), reason, message, exitStatus } };
+      });
       clearInterval(timer);
       send({ type: "progress", progress });
       send(last);

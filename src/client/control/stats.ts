@@ -21,6 +21,7 @@ export const stagedDatasetSchema = z.object({
   bytes: count,
   stagedAt: z.string().nullable(),
   keptPool: z.string().optional(),
+  warmed: z.boolean().optional(),
 });
 /** A StagedDataset, as a process of any release reports it. */
 export type ReportedDataset = z.infer<typeof stagedDatasetSchema>;

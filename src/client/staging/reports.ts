@@ -10,7 +10,12 @@ export interface StagedDataset {
   readonly stagedAt: string | null;
   /** The id of the kept pool that has the dataset. Absent: the process's own pool has it. */
   readonly keptPool?: string;
+  /** Present if the dataset is only warmed, and shows other mounts' changes. */
+  readonly warmed?: true;
 }
+
+/** Links with unstaged targets are listed up to this number, and only counted beyond it. */
+export const LINKS_NAMED_MAX = 20;
 
 /** A symbolic link of a dataset whose target is not staged. */
 export interface UnstagedLink {

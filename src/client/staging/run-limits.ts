@@ -5,6 +5,8 @@ import type { RunOptions } from "./reports.ts";
 export interface StageOptions extends Partial<RunOptions> {
   /** Staging fails with StagingError "timeout" after this time. */
   readonly timeoutMs?: number;
+  /** Only cache the content: see Manifest.isWarmed. */
+  readonly warms?: boolean;
 }
 
 const DATA_STAYS = "the data fetched so far is kept for the next attempt";

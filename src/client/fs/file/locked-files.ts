@@ -5,6 +5,7 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { LockedContent } from "../locks/mount-locks.ts";
 import { isStale } from "../posix/errno.ts";
 import type { FileWriter } from "../write/file-writer.ts";
+import { unstage } from "./unstage.ts";
 
 export class LockedFiles implements LockedContent {
   readonly #namespace: NamespaceCache;
@@ -34,6 +35,8 @@ export class LockedFiles implements LockedContent {
   async refresh(number: number): Promise<void> {
     const inode = this.#namespace.peek(number);
     if (inode === undefined || inode.isUnchangedOrphan) return;
+    // Applications that only read take locks too, as HDF5 does, so an unchanged file stays staged.
+    if (await this.#namespace.isStagedOutdated(inode)) await unstage(this.#namespace, inode);
     const isCurrent = this.#namespace.isCurrent(inode);
     if (isCurrent && inode.inKernel.pages.areCurrent) return;
     try {

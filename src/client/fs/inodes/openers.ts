@@ -12,6 +12,7 @@ export type HandleKind = "reader" | "writer" | "mappable" | "buffering";
 export class Openers implements OpenersView {
   #count = 0;
   #readers = 0;
+  #writers = 0;
   #mappable = 0;
   #buffering = 0;
   #hasCachedWriters = false;
@@ -23,6 +24,10 @@ export class Openers implements OpenersView {
 
   get hasReadOnlyHandles(): boolean {
     return this.#readers > 0;
+  }
+
+  get hasWriters(): boolean {
+    return this.#writers > 0;
   }
 
   /** Whether an open handle can fill the kernel's page cache. */
@@ -72,7 +77,8 @@ export class Openers implements OpenersView {
   /** Counts a handle by its kind. The handle also has a pin, which outlasts it. */
   countHandle(kind: HandleKind, change: 1 | -1): void {
     if (kind === "reader") this.#readers += change;
-    else if (kind === "mappable") this.#mappable += change;
+    else this.#writers += change;
+    if (kind === "mappable") this.#mappable += change;
     else if (kind === "buffering") this.#buffering += change;
     if (change < 0 && this.#readers === this.#count - 1) this.#hasCachedWriters = false;
   }

@@ -138,7 +138,7 @@ export class SiblingPrefetch {
 
   #isWanted(namespace: NamespaceCache, file: Inode): boolean {
     if (!file.isRegular || file.stored.allocated === 0 || file.size > REGION_BYTES || !namespace.isCurrent(file)) return false;
-    return this.#smallFiles.lacksRecord(file);
+    return this.#smallFiles.lacksRecord(file) && namespace.shard.staged?.isWarm(file.number, file.stored) !== true;
   }
 }
 

@@ -9,8 +9,8 @@
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
-import type { Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
-import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
+import type { Delta, InodeBundle, ListEntry, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
 import { ManifestError } from "../manifest/manifest.ts";
@@ -170,13 +170,14 @@ export class StagedCalls implements AnyCalls {
   // ---- names ----
 
   async #lookup(view: StagedView, request: RequestOf<"lookup">): Promise<ResponseOf<"lookup">> {
-    const { ns, key, want } = request;
+    const { key, want } = request;
     const dir = inodeOfKey(key);
     const directory = view.find(dir);
     if (directory !== undefined) {
       const dentry = directory.manifest.records.get(key);
       if (dentry === null) return { dentry, inode: null, parentLeased: true };
-      return { dentry, inode: await this.#inode(ns, view, dentry.link, want), parentLeased: true };
+      const inode = view.bundle(dentry.link, want.region0MaxBytes) ?? (await this.#leftInode(view, request, dentry.link));
+      if (inode !== null) return { dentry, inode, parentLeased: true };
     }
     const dentry = view.aboveEntry(key);
     const asked = this.#ask("lookup", request);
@@ -192,8 +193,16 @@ export class StagedCalls implements AnyCalls {
     return staged === null ? response : { ...response, inode: staged };
   }
 
-  async #inode(ns: string, view: StagedView, ino: number, want: InodeWant): Promise<InodeBundle> {
-    return view.bundle(ino, want.region0MaxBytes) ?? (await this.#ask("inode", { ns, ino, want })).inode;
+  /** The inode of a staged entry, after it has left the dataset. null: the name no longer leads to it, so the directory leaves too. */
+  async #leftInode(
+    view: StagedView,
+    { ns, key, want }: Omit<RequestOf<"lookup">, "leaseParent">,
+    ino: number,
+  ): Promise<InodeBundle | null> {
+    const { dentry, inode } = await this.#ask("lookup", { ns, key, want, leaseParent: false });
+    if (dentry?.link === ino) return inode;
+    view.leave([inodeOfKey(key)]);
+    return null;
   }
 
   async #list(view: StagedView, request: RequestOf<"list">): Promise<ResponseOf<"list">> {
@@ -206,7 +215,7 @@ export class StagedCalls implements AnyCalls {
       const { entries, more } = manifest.records.list(dir, after, limit, RESPONSE_TARGET_BYTES);
       const filled = request.inodes ? await this.#fill(view, entries, request) : { entries, cut: false };
       const counters = manifest.counters.of(dir);
-      return { entries: filled.entries, more: more || filled.cut, counters, dirLeased: true };
+      if (view.has(dir)) return { entries: filled.entries, more: more || filled.cut, counters, dirLeased: true };
     }
     const response = await this.#ask("list", request);
     if (!request.inodes) return response;
@@ -218,7 +227,11 @@ export class StagedCalls implements AnyCalls {
   }
 
   /** Adds the entries' inodes, and cuts the page short if they are large. */
-  async #fill(view: StagedView, entries: ListEntry[], { ns, want }: RequestOf<"list">): Promise<{ entries: ListEntry[]; cut: boolean }> {
+  async #fill(
+    view: StagedView,
+    entries: ListEntry[],
+    { ns, dir, want }: RequestOf<"list">,
+  ): Promise<{ entries: ListEntry[]; cut: boolean }> {
     let bytes = 0;
     const asked: Promise<void>[] = [];
     const filled: ListEntry[] = [];
@@ -231,7 +244,7 @@ export class StagedCalls implements AnyCalls {
       if (inode !== null) continue;
       // This client has changed it, so it comes from the node. Without a node only the name can be listed.
       if (!this.connected) continue;
-      const asking = this.#ask("inode", { ns, ino: entry.dentry.link, want }).then(({ inode: current }) => {
+      const asking = this.#leftInode(view, { ns, key: dentryKey(dir, entry.hash), want }, entry.dentry.link).then((current) => {
         item.inode = current;
       });
       asked.push(asking);
