@@ -106,6 +106,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/operate/KEYS.md": {
     instructions: {
       "## A member leaves": '. "$REPO/test/docs/keys.sh"',
+      "Remove Alice from": "share_with_alice",
       "Alice has a grant": "kiseki policy set key_health_interval_ms=1s --data-dir /srv/kiseki && grant_to alice alice@cn01:job-17",
       "End the administrator's access": "write_marked before && kiseki snapshot create /mnt/data before",
       "Stop the node, and give it": "stop_node && keep_copies",
@@ -117,6 +118,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "Start the nodes with it": "start_node && start_other_nodes cluster.json",
     },
     commands: {
+      "setfacl -R": { check: "! runuser -u alice ls /mnt/data && ! getfacl -R /mnt/data | grep alice" },
       "--label alice": isRevoked("alice.json"),
       "'alice@*'": isRevoked("alice@cn01:job-17.json"),
       "--out acme-2.json": isRevoked("acme.json"),

@@ -7,6 +7,13 @@ grant_to() {
   for label; do kiseki tenant grant acme --data-dir /srv/kiseki --namespace default --expires 1h --label "$label" --out "$label.json" || return; done
 }
 
+# Alice can enter the shared mount in three ways: as a member, as the owner of its root, and through an ACL.
+share_with_alice() {
+  groupadd climate && useradd --groups climate alice && kiseki umount /mnt/data && kiseki mount /mnt/data -o allow_other,acl &&
+    chown alice:climate /mnt/data && chmod 2770 /mnt/data && setfacl -m user:alice:rwx,default:user:alice:rwx /mnt/data &&
+    runuser -u alice touch /mnt/data/hers
+}
+
 # is_refused REASON COMMAND...
 is_refused() { ! "${@:2}" &>/run/refusal && cat /run/refusal && grep -q "$1" /run/refusal; }
 
