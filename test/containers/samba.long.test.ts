@@ -9,15 +9,16 @@ afterAll(cleanUp);
 
 const DIRECTORIES = ["private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"];
 
-test("Samba serves a mount, and shows its snapshots as Previous Versions", async () => {
+test("Samba serves a mount, shows its snapshots as Previous Versions, and lets no client cache a file", async () => {
   const { path } = await mountForUsers(await TestNode.start(), "allow_other,acl");
   await runOkAs(ROOT, path, "mkdir dir; echo old > dir/report; echo gone > deleted; kiseki snapshot create . --prefix daily-; rm deleted");
+  await runOkAs(ROOT, path, "touch {data,plain}-{batch,level2,lease}");
 
   const directory = tempDirectory("samba-");
   const [, share = ""] = /```ini\n(\[data\][^`]*)```/.exec(readFileSync(join(import.meta.dir, "../../docs/use/MOUNT.md"), "utf8")) ?? [];
   const own = DIRECTORIES.map((name) => `${name} = ${directory}/state\n`).join("");
-  const global = `[global]\ninterfaces = lo\nbind interfaces only = yes\nlog file = ${directory}/log\n${own}`;
-  writeFileSync(join(directory, "smb.conf"), global + share.replaceAll("/mnt/data", path));
+  const global = `[global]\ninterfaces = lo\nbind interfaces only = yes\nguest ok = yes\nguest account = root\nlog file = ${directory}/log\n${own}`;
+  writeFileSync(join(directory, "smb.conf"), `${global}${share}[plain]\npath = /mnt/data\n`.replaceAll("/mnt/data", path));
   const script = `
     ip link set lo up; mkdir state; echo new > new
     printf 'secret\\nsecret\\n' | smbpasswd -c smb.conf -s -a root > /dev/null
@@ -27,11 +28,13 @@ test("Samba serves a mount, and shows its snapshots as Previous Versions", async
     client 'put new dir/report' > /dev/null
     version=$(client 'allinfo dir/report' | grep '^@GMT-')
     client "get dir/report now; get $version/dir/report then; get $version/deleted restored" > /dev/null
-    cat now then restored`;
+    cat now then restored
+    for share in data plain; do python3 ${join(import.meta.dir, "smb_caching.py")} $share $share; done`;
   const result = await run("unshare", ["--net", "--pid", "--fork", "--kill-child", "bash", "-ec", script], {
     cwd: directory,
     timeoutMs: 100_000,
   });
-  expect(result).toEqual({ status: 0, stderr: "", stdout: "new\nold\ngone\n" });
+  // With Samba's defaults, a client would keep what it has read, whatever another mount writes.
+  expect(result).toEqual({ status: 0, stderr: "", stdout: "new\nold\ngone\ndata:\nplain: batch level2 lease\n" });
   expect(await runOkAs(ROOT, path, "cat dir/report")).toBe("new\n");
 });
