@@ -80,6 +80,13 @@ longTest("[BOOT-1] in an outage, umount refuses only if it would leave changes b
   expect(await stored("outage")).toBe("last\n");
 });
 
+longTest("[BOOT-4] kiseki umount --wait outlasts an outage in which calls fail", async () => {
+  await sh(`${MOUNT} -o soft,timeo=1 && ${writeUnflushed("waited")}`);
+  await sh(`kiseki umount --wait /mnt/data & kiseki umount /mnt/data; kill -0 $! && ${IS_MOUNTED}`);
+  await sh(`signal_node CONT; wait $! && ! ${HAS_PROCESS}`);
+  expect(await stored("waited")).toBe("last\n");
+});
+
 longTest("umount clears a dead mount; a live upgrade and kiseki umount leave no stale entry in utab", async () => {
   await sh(`${MOUNT} && kill -KILL $(pgrep -f 'mount-keeper /mnt/data') $(${HAS_PROCESS}) && repeat eval '! stat -f /mnt/data'`);
   expect(await sh(`umount /mnt/data && ! ${IS_MOUNTED}`)).toContain("its process had ended");

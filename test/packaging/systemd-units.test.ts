@@ -4,10 +4,14 @@ import { chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "
 import { basename, dirname, join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountArguments, mountpoint } from "../support/cli.ts";
-import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { until } from "../support/deadline.ts";
+import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 
 const DIRECTORY = join(import.meta.dir, "../../contrib/systemd");
-const UNITS = readdirSync(DIRECTORY).toSorted();
+const GENERATOR = "kiseki-generator";
+const UNITS = readdirSync(DIRECTORY)
+  .filter((name) => name !== GENERATOR)
+  .toSorted();
 const INSTALLED = "/usr/local/bin/kiseki";
 
 let units = "";
@@ -23,6 +27,7 @@ test("the units match the documentation", () => {
     "kiseki-cache-scrub-boot.service",
     "kiseki-cache-scrub.service",
     "kiseki-cache-scrub.timer",
+    "kiseki-mountpoint@.service",
     "kiseki-node.service",
     "kiseki@.service",
   ]);
@@ -55,9 +60,9 @@ test("the timer makes a boot scrub before it empties /tmp", async () => {
   expect(command("kiseki-cache-scrub-boot.service", "Before", "", {})).toContain("systemd-tmpfiles-setup.service");
 });
 
-/** A command line of a setting, by default its last, as systemd runs it: without a shell. */
-function command(unit: string, setting: string, instance: string, variables: Record<string, string>, index = -1): string[] {
-  const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(index)?.[1] ?? "";
+/** The last command line of a setting, as systemd runs it: without a shell. */
+function command(unit: string, setting: string, instance: string, variables: Record<string, string>): string[] {
+  const line = [...readFileSync(join(units, unit), "utf8").matchAll(new RegExp(`^${setting}=-?(.*)$`, "gm"))].at(-1)?.[1] ?? "";
   return Array.from(line.matchAll(/'([^']*)'|\S+/g), ([word, quoted]) =>
     (quoted ?? word)
       .replaceAll("$$", "$")
@@ -67,7 +72,7 @@ function command(unit: string, setting: string, instance: string, variables: Rec
   );
 }
 
-test("the commands of kiseki@.service mount, replace the mount process, and unmount", async () => {
+test("[BOOT-4, BOOT-5] the commands of kiseki@.service mount, replace the mount process, unmount in use, and protect the mountpoint", async () => {
   const node = await TestNode.start();
   const path = mountpoint();
   const args = await mountArguments(node);
@@ -78,35 +83,63 @@ test("the commands of kiseki@.service mount, replace the mount process, and unmo
     KISEKI_MOUNT_OPTIONS: "rw,cache_l1_max=64M",
     KISEKI_CACHE_DIR: tempDirectory("cache-"),
   };
-  for (const setting of ["ExecStartPre", "ExecStart"]) {
+  const execute = (setting: string) => {
     const [program = "", ...rest] = command("kiseki@.service", setting, path, env);
-    await runOk(program, rest, { env });
-  }
+    return runOk(program, rest, { env });
+  };
+  const unprotect = (): void => void Bun.spawnSync(["chattr", "-i", path]);
+  onCleanUp({ end: unprotect, endNow: unprotect });
+  for (const setting of ["ExecStartPre", "ExecStart", "ExecStartPre"]) await execute(setting);
   expect(isMounted(path)).toBe(true);
   // systemd identifies the service's main process by this file.
   const [pidFile = ""] = command("kiseki@.service", "PIDFile", path, env);
   const before = readFileSync(pidFile, "utf8");
-  const [program = "", ...rest] = command("kiseki@.service", "ExecReload", path, env);
-  await runOk(program, rest);
+  await execute("ExecReload");
   const after = readFileSync(pidFile, "utf8");
   expect(after).not.toBe(before);
   expect(findRuntimeEntry(path)?.keeper?.pid).toBe(Number(after));
   // The flush reports a lost change only once, so systemd must not ignore its status.
   expect(readFileSync(join(units, "kiseki@.service"), "utf8")).not.toMatch(/^ExecStop=-/m);
-  const [shell = "", ...flush] = command("kiseki@.service", "ExecStop", path, env, 0);
-  await runOk(shell, flush, { env });
-  const statusAfter = async (exit: number) => {
-    const words = flush.map((word) => word.replace(/\S+ flush/, `sh -c 'exit ${exit}'`));
-    return (await run(shell, words)).status;
-  };
-  // After a timeout, the stop goes on with kiseki umount.
-  expect([await statusAfter(124), await statusAfter(1)]).toEqual([0, 1]);
-  for (const setting of ["ExecStop", "ExecStopPost"]) {
-    const [program = "", ...rest] = command("kiseki@.service", setting, path, env);
-    const { status } = await run(program, rest, { env });
-    if (setting === "ExecStop") expect(status).toBe(0);
-    expect(isMounted(path)).toBe(false);
-  }
+  // The writer has its directory in the mount, and prints the name of each file that it has closed.
+  const script = "for ((i = 0; ; i++)); do echo $i > $i || exit; echo $i; sleep 0.1; done";
+  const writer = Bun.spawn(["bash", "-c", script], { cwd: path, stderr: "ignore" });
+  await until(() => readdirSync(path).length > 0);
+  await execute("ExecStop");
+  const closed = (await writer.stdout.text()).trimEnd().split("\n");
+  expect(() => writeFileSync(join(path, "stray"), "")).toThrow("EPERM");
+  // At shutdown, systemd may have unmounted already.
+  await execute("ExecStop");
+  await execute("ExecStart");
+  expect(closed.filter((name) => readFileSync(join(path, name), "utf8") !== `${name}\n`)).toEqual([]);
+  await execute("ExecStop");
+  expect(isMounted(path)).toBe(false);
+});
+
+test("[BOOT-5] the generator orders the mounts of fstab, gives kiseki@ a mount unit, and puts the node after its directories", async () => {
+  const directory = tempDirectory("generator-");
+  const script = `mount -t tmpfs none /etc/systemd/system && cd /etc/systemd/system
+    mkdir remote-fs.target.wants kiseki-node.service.d
+    ln -s kiseki@.service remote-fs.target.wants/kiseki@mnt-unit.service
+    printf '[Service]\\nReadWritePaths=-/nfs/chunks "/disk 2"\\n' > kiseki-node.service.d/override.conf
+    printf '[Mount]\\nType=kiseki\\nTimeoutSec=1h\\n' > mnt-own.mount
+    printf '%s\\n' 'n:1/t /mnt/a\\040b kiseki _netdev' 'n:1/t /mnt/user/ fuse.kiseki user' 'n:/ /nfs nfs defaults' > fstab
+    LIBMOUNT_FSTAB=$PWD/fstab "$0" "$1" "$1" "$1"
+    cd "$1" && grep -rE '^(After|Requires|TimeoutSec)=' | sed 's,.d/10-kiseki.conf,,' | LC_ALL=C sort`;
+  const output = await runOk("unshare", ["--mount", "sh", "-ec", script, join(DIRECTORY, GENERATOR), directory]);
+  expect(output.trimEnd().split("\n")).toEqual([
+    "kiseki-node.service:After=disk\\x202.mount",
+    "kiseki-node.service:After=nfs-chunks.mount",
+    "kiseki-node.service:After=nfs.mount",
+    "mnt-a\\x20b.mount:After=kiseki-mountpoint@mnt-a\\x20b.service",
+    "mnt-a\\x20b.mount:After=kiseki-node.service",
+    "mnt-a\\x20b.mount:TimeoutSec=25min",
+    "mnt-own.mount:After=kiseki-mountpoint@mnt-own.service",
+    "mnt-own.mount:After=kiseki-node.service",
+    "mnt-unit.mount:After=kiseki@mnt-unit.service",
+    "mnt-unit.mount:Requires=kiseki@mnt-unit.service",
+    "mnt-user.mount:After=kiseki-node.service",
+    "mnt-user.mount:TimeoutSec=25min",
+  ]);
 });
 
 test("the command of kiseki-cache-scrub.service scrubs the directory that its environment names", async () => {

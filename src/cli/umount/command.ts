@@ -18,6 +18,7 @@ export function registerUmount(program: Command): void {
     .argument("<mountpoint>")
     .option("-l, --lazy", "detach the mount now; it ends when its last file is closed")
     .option("--disconnect", "flush, then end the mount even if it is in use or other mount namespaces have it; its users get ENOTCONN")
+    .option("--wait", "if the data cannot be flushed, as in an outage, keep trying instead of refusing")
     .option("-f, --force", "kill the mount process without flushing; unflushed data is lost")
     .option("--json", "print JSON")
     .addHelpText("after", JSON_HELP)

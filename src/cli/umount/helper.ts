@@ -14,9 +14,9 @@ import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mount8StatusOf, restorePath } from "../shared/mounts/mount8.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
-import { ChangesLost, FlushDenied, flushWithNode, STAYS_MOUNTED } from "./flush.ts";
+import { ChangesLost, FlushDenied, flushUntilStored, flushWithNode, STAYS_MOUNTED } from "./flush.ts";
 import { openFilesElsewhere, untilEnded } from "./mount-exit.ts";
-import { reportWhenSlow } from "./run.ts";
+import { reportWhenSlow, unmount } from "./run.ts";
 
 /** How long the flush waits for an unreachable node, and how long it may take in all. */
 const FLUSH_LIMITS = {
@@ -24,11 +24,12 @@ const FLUSH_LIMITS = {
   usual: { nodeMs: 60_000, totalMs: 80_000 },
   /** -l and -f are the remedies for a mount that hangs. */
   insisting: { nodeMs: 7_000, totalMs: 15_000 },
-  /** No later flush will have a network. The total is that of kiseki@.service, but the mount unit's timeout usually comes first. */
-  shutdown: { nodeMs: 80_000, totalMs: 15 * 60_000 },
 };
-/** At shutdown, systemd unmounts once, and with nofail does not wait for the jobs that are writing their last files. */
-const BUSY_AT_SHUTDOWN = { everyMs: 500, timeoutMs: 80_000 };
+/**
+ * At shutdown, systemd unmounts once, and with nofail does not wait for the jobs that are writing their last files. The disconnect after
+ * this wait must fit into a mount unit's default timeout of 90 s.
+ */
+const BUSY_AT_SHUTDOWN = { everyMs: 500, timeoutMs: 70_000 };
 /** systemd responds at once, unless it hangs. */
 const SYSTEMCTL_TIMEOUT_MS = 5_000;
 
@@ -72,7 +73,8 @@ async function flushAndUnmount(request: Unmount): Promise<Result> {
   const isLazy = request.flags.includes("-l");
   const insists = isLazy || request.flags.includes("-f");
   const isShutdown = isShuttingDown();
-  const limits = FLUSH_LIMITS[isShutdown ? "shutdown" : insists ? "insisting" : "usual"];
+  // No later flush will have a network, so only the timeout of the mount's unit ends the one at shutdown.
+  const limits = isShutdown ? null : FLUSH_LIMITS[insists ? "insisting" : "usual"];
   const found = isLazy ? null : findMountIfResponsive(mount.mountpoint);
   let unflushed: string | null = null;
   let result = UNMOUNTED;
@@ -83,7 +85,12 @@ async function flushAndUnmount(request: Unmount): Promise<Result> {
     result = mountAt(mount.mountpoint)?.id === mount.id ? await runUmount(request) : UNMOUNTED;
     return result.status === 0;
   };
-  if (!(await (isShutdown ? pollUntil(attempt, BUSY_AT_SHUTDOWN) : attempt()))) return result;
+  if (!(await (isShutdown ? pollUntil(attempt, BUSY_AT_SHUTDOWN) : attempt()))) {
+    if (!isShutdown || process.geteuid?.() !== 0) return result;
+    // The remaining applications would go on closing files after the node or the network has stopped.
+    await unmount(mount.mountpoint, { wait: true, disconnect: true });
+    return UNMOUNTED;
+  }
   if (unflushed !== null) warn(`${unflushed}; it is unmounted, and its process keeps trying to flush, so do not power off`);
   // The process flushes the changes that were made since, and wipes its cache.
   else if (found !== null && (await openFilesElsewhere(found.entry)) === null) await untilEnded(found.entry, null);
@@ -103,10 +110,11 @@ function mountToFlush({ mountpoint, flags }: Unmount): MountEntry | null {
 }
 
 /** Returns why the mount may still have changes that a later flush could store, or null. */
-async function tryToFlush(mount: MountEntry, { nodeMs, totalMs }: typeof FLUSH_LIMITS.usual): Promise<string | null> {
+async function tryToFlush(mount: MountEntry, limits: typeof FLUSH_LIMITS.usual | null): Promise<string | null> {
   const { mountpoint } = mount;
   try {
-    const ended = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushWithNode(mount, nodeMs, totalMs));
+    const flushing = limits === null ? flushUntilStored(mount) : flushWithNode(mount, limits.nodeMs, limits.totalMs);
+    const ended = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushing);
     if (ended !== null) warn(`${mountpoint}: ${ended}; unflushed data is lost`);
     return null;
   } catch (error) {

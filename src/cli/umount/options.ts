@@ -6,6 +6,8 @@ export interface UmountOptions {
   readonly lazy?: boolean;
   /** End the mount for all that still have it: other mount namespaces, bind mounts and open files. */
   readonly disconnect?: boolean;
+  /** Repeat a failed flush, instead of refusing to unmount. */
+  readonly wait?: boolean;
   /** Do not flush. Unflushed data is lost. */
   readonly force?: boolean;
   readonly json?: boolean;

@@ -14,7 +14,7 @@ import { umount2 } from "#ffi/libc/libc.ts";
 import { type FoundMount, findMountIfResponsive, findMountProcess } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { removeFromUtab } from "../shared/mounts/utab.ts";
-import { flushWithNode, lossOf, PROCESS_ENDED, requireFlushable } from "./flush.ts";
+import { flushUntilStored, flushWithNode, lossOf, PROCESS_ENDED, requireFlushable } from "./flush.ts";
 import { disconnect, NOTICE_INTERVAL_MS, untilEnded } from "./mount-exit.ts";
 import type { UmountOptions } from "./options.ts";
 
@@ -74,7 +74,8 @@ async function flushAndDetach(mount: MountEntry, options: UmountOptions): Promis
   const { mountpoint } = mount;
   // Waits for a restart. Without a node that lasts as long as the outage, and the flush could not tell.
   findMountProcess(mountpoint);
-  const ended = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushWithNode(mount));
+  const flushing = options.wait === true ? flushUntilStored(mount) : flushWithNode(mount);
+  const ended = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushing);
   const trouble = ended === null ? await lossOf(mount) : `${ended}; unflushed data is lost`;
   if (trouble !== null) process.stderr.write(`kiseki: ${printable(mountpoint)}: ${trouble}\n`);
   const found = ended === PROCESS_ENDED ? null : findMountProcess(mountpoint);

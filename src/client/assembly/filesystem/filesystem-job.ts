@@ -12,6 +12,7 @@ type MountOption =
   | "buffersChanges"
   | "consistency"
   | "kernelFlags"
+  | "pidFile"
   | "writebackCache"
   | "sharedMmap";
 
