@@ -143,3 +143,17 @@ test("tenants see only their own namespaces", async () => {
   await using mount = await TestMount.mount(node, { tenant: "stranger", namespace: "all" });
   expect(await runOk("find", [mount.path, "-mindepth", "1", "-printf", "%P\\n"])).toBe("default\n");
 });
+
+test("an empty namespace that is mounted is deleted only with consent, and can be restored", async () => {
+  for (const name of ["fresh", "unused"]) await namespace("create", name);
+  await using mount = await TestMount.mount(node, { namespace: "fresh" });
+  await namespace("rename", "fresh", "job");
+  const args = ["namespace", "delete", "job", ...(await mountArguments(node))];
+  const refusal = { status: 2, stderr: expect.stringContaining("namespace job is in use by 1 mount") };
+  expect(await run("setsid", ["--wait", KISEKI, ...args])).toMatchObject(refusal);
+  expect((await namespace("delete", "unused")).stdout).toContain("was empty, and is deleted");
+  await node.restart();
+  expect(await run("setsid", ["--wait", KISEKI, ...args])).toMatchObject(refusal);
+  expect((await namespace("delete", "job", "--force")).stdout).toContain("kiseki namespace undelete job");
+  await mount.kill();
+});

@@ -42,7 +42,7 @@ export function registerNamespace(program: Command): void {
     });
   subcommand("delete")
     .description(
-      "Delete a namespace. If it is not empty, you must type its name to confirm, and kiseki namespace undelete can restore it until --keep expires.",
+      "Delete a namespace. If it is mounted or not empty, you must type its name to confirm, and kiseki namespace undelete can restore it until --keep expires.",
     )
     .argument("<name>")
     .option("--keep <time>", "how long it can be restored, with a unit, such as 12h or 30d; 0 deletes it permanently", "7d")

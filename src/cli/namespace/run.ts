@@ -6,6 +6,10 @@ import { DAY_MS, parseDuration, parseSeconds } from "#common/config/syntax/units
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { ClientInfo } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { describeMounts, mountsAt } from "../shared/connect/node-mounts.ts";
 import { withCredentials, withNode, withNodeAndKek } from "../shared/connect/with-node.ts";
 import { confirmName } from "../shared/output/confirm-name.ts";
 import type { ChangeNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
@@ -75,22 +79,39 @@ function keepSecondsOf(text: string): number {
   return Math.ceil(ms / 1_000);
 }
 
+/** A mount that names no namespace shows all that exist. */
+async function mountsOf(client: NodeClient, name: string): Promise<ClientInfo[]> {
+  const { names, renamed } = (await client.call("namespaceList", {})).response;
+  if (!names.some((ns) => calledNow(renamed, ns) === name)) return [];
+  return (await mountsAt(client)).filter(({ namespaces }) => namespaces.length === 0 || namespaces.includes(name));
+}
+
+async function deleteIfEmpty(client: NodeClient, name: string): Promise<boolean> {
+  try {
+    await client.call("namespaceDelete", { name, force: false });
+    return true;
+  } catch (error) {
+    // A corrupt namespace may have files.
+    if (error instanceof NodeError && (error.code === "not_empty" || error.code === "damaged")) return false;
+    throw error;
+  }
+}
+
 export async function deleteNamespaceCommand(name: string, options: DeleteNamespaceOptions): Promise<void> {
   checkName(name);
   const keepSeconds = keepSecondsOf(options.keep);
   await withNode(options, async (client) => {
-    try {
-      await client.call("namespaceDelete", { name, force: false });
+    const mounts = await mountsOf(client, name);
+    // A mounted namespace may be about to get its first file.
+    if (mounts.length === 0 && (await deleteIfEmpty(client, name))) {
       report(options, { name, deletedUntil: null }, `kiseki: namespace ${name} was empty, and is deleted\n`);
       return;
-    } catch (error) {
-      // A corrupt namespace may have files.
-      if (!(error instanceof NodeError && (error.code === "not_empty" || error.code === "damaged"))) throw error;
     }
     if (options.force !== true) {
+      const inUse = mounts.length === 0 ? null : `is in use by ${describeMounts(mounts)}`;
       confirmName(name, {
-        warning: `This deletes namespace ${name} and all its files and snapshots.\nType its name: `,
-        noTerminal: `namespace ${name} is not empty or has snapshots, and there is no terminal to ask on: use --force`,
+        warning: `This deletes namespace ${name} and all its files and snapshots.${inUse === null ? "" : ` It ${inUse}.`}\nType its name: `,
+        noTerminal: `namespace ${name} ${inUse ?? "is not empty or has snapshots"}, and there is no terminal to ask on: use --force`,
         refusal: "the name does not match: nothing was deleted",
       });
     }
