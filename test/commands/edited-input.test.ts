@@ -42,6 +42,23 @@ const OTHER_BINARY = Buffer.from("ffffffff", "hex");
 const OPENED = { status: 0, stderr: "" };
 const REFUSED = { status: 1, stderr: expect.stringContaining("wrong passphrase") };
 
+test("[CRED-3] random bytes with a line feed cannot be set as a passphrase, but open the file that has them", async () => {
+  const random = Buffer.from("810a9ffec0", "hex");
+  const credentials = await createTenant(KISEKI, "cut", random.subarray(0, 1));
+  expect(await open(credentials, random)).toMatchObject(OPENED);
+  const [file, out] = [privateFile("random", random), join(directory, "refused.json")];
+  for (const args of [
+    ["create", "random", "--ca", pki(), "--out", out],
+    ["passphrase", credentials, "--new-passphrase-file", file],
+    ["replace-key", "cut", "--ca", pki(), "--credentials", credentials, "--out", out],
+  ])
+    expect(await run(KISEKI, ["tenant", ...args, "--passphrase-file", file])).toMatchObject({
+      status: 1,
+      stderr: expect.stringContaining("encode random bytes with base64"),
+    });
+  expect(await Bun.file(out).exists()).toBeFalse();
+});
+
 test("credentials whose passphrase is not UTF-8 do not open with different bytes", async () => {
   const credentials = await createTenant(KISEKI, "binary", BINARY);
   expect(await open(credentials, OTHER_BINARY)).toMatchObject(REFUSED);

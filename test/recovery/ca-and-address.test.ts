@@ -138,14 +138,16 @@ describe.each(BINARIES)("a single node and its running copy: %#", (binary) => {
   });
 });
 
-test("[DRILL-3] a node that cannot be identified gets changes at the address, but no irreversible ones", async () => {
+test("[DRILL-3] a node that cannot be identified is read at the address, but changed only with --data-addr", async () => {
   const [node, credentials] = await startWithTenant();
   // A node on another host, whose directory is shared over NFS, does not respond on the control socket either.
   const socket = join(node.dataDir, "control.sock");
   renameSync(socket, `${socket}.away`);
   const command = operator(node.dataDir, node.addr, credentials);
   for (const line of IRREVERSIBLE) expect(await command(line), line).toMatchObject(saying(2, "cannot tell"));
-  expect(await command("tenant limit t --inodes 77")).toMatchObject(saying(0, `using ${node.addr}.`));
+  expect(await command("tenant limit t --inodes 77")).toMatchObject(saying(2, "cannot tell"));
+  expect(await command("tenant limit t")).toMatchObject(saying(0, `using ${node.addr}.`));
+  expect(await command(`tenant limit t --inodes 77 --data-addr ${node.addr}`)).toMatchObject(QUIET_SUCCESS);
   expect((await at(node.addr, credentials, "tenant limit t")).stdout).toContain("of 77");
 
   await node.stop();

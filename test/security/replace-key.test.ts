@@ -41,20 +41,22 @@ const replaceArguments = (tenant: string, old: string, out: string): string[] =>
 const replaceKey = (tenant: string, old: string, out: string, ...more: string[]) =>
   run(KISEKI, [...replaceArguments(tenant, old, out), ...more]);
 
-test("[KEY-1, KEY-3] a mount that stays takes no new certificate, and reports its unflushed writes; new credentials read everything", async () => {
+test("[KEY-1, KEY-3] a mount stops the command without --force; it then takes no new certificate, and reports its unflushed writes; new credentials read everything", async () => {
   const [old, next] = [await node.credentials("t"), join(top, "t.json")];
   await issueGrantFile(node, old);
   await using stays = await mountWith(old);
   const sums = await runOk("bash", ["-ec", `${writeFiles("before", 2)}; ${SUMS}`], { cwd: stays.path });
   await runOk(KISEKI, ["snapshot", "create", "v1", "--namespace", "default", ...using(old)]);
+  expect(await replaceKey("t", old, next)).toMatchObject(refused("has 1 mount"));
+  expect([existsSync(next), (await list(old)).status]).toEqual([false, 0]);
   const script = "import os; fd = os.open('open', os.O_CREAT | os.O_WRONLY); os.write(fd, b'x'); print(flush=True); input(); os.fsync(fd)";
   const writer = Bun.spawn(["python3", "-c", script], { cwd: stays.path, stdio: ["pipe", "pipe", "pipe"] });
   await writer.stdout.getReader().read();
   // A frozen mount cannot flush in the meantime.
   const { pid } = stays;
   process.kill(pid, "SIGSTOP");
-  const replaced = await replaceKey("t", old, next).finally(() => process.kill(pid, "SIGCONT"));
-  expect(replaced).toMatchObject({ status: 0, stderr: expect.stringContaining("cuts off 1 running mount") });
+  const replaced = await replaceKey("t", old, next, "--force").finally(() => process.kill(pid, "SIGCONT"));
+  expect(replaced).toMatchObject({ status: 0, stderr: "" });
 
   expect(await list(old)).toMatchObject({ status: 4 });
   await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", node.dataDir, "--credentials", old]);
@@ -93,15 +95,21 @@ test("[KEY-2] a full disk changes nothing, an interrupted command resumes, and a
   mkdirSync(obstacle);
   writeFileSync(second, "");
   const sealed = ["--new-passphrase-command", "echo secret"];
-  expect(await replaceKey("u", first, second, ...sealed)).toMatchObject(refused("keep both credentials files, and repeat the command"));
+  // The mount is cut off, and does not stop the repeated command.
+  await using cutOff = await mountWith(first, "u");
+  declareFault();
+  expect(await replaceKey("u", first, second, ...sealed, "--force")).toMatchObject(refused("keep both credentials files, and repeat"));
   rmdirSync(obstacle);
   expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("has a new key from epoch 2 on");
   expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("nothing was changed");
   expect(await replaceKey("u", first, third)).toMatchObject(refused("key was replaced"));
   expect(existsSync(third)).toBeFalse();
+  await cutOff.kill();
 
   const unseal = ["--passphrase-command", "echo secret"];
-  expect(await replaceKey("u", second, third, ...unseal)).toMatchObject({ status: 0 });
+  // The node cannot tell a dead mount from one that has lost its network.
+  expect(await replaceKey("u", second, third, ...unseal)).toMatchObject(refused("has 1 mount"));
+  expect(await replaceKey("u", second, third, ...unseal, "--force")).toMatchObject({ status: 0 });
   expect(await replaceKey("u", third, second, ...unseal)).toMatchObject(refused("already exists"));
   expect(JSON.parse(readFileSync(third, "utf8"))).toHaveProperty("sealedKek");
   expect(await list(third, ...unseal)).toMatchObject({ status: 0 });

@@ -13,6 +13,7 @@ test.each([
   [["cluster", "init", "--etcd-user", "root:hunter2", "--etcd-user", "root"], "--etcd-user takes one value: using the last\n"],
   [["cluster", "init", "--etcd", PLAIN, "--etcd", `${PLAIN}0`], `--etcd takes one value: using ${PLAIN}0, not ${PLAIN}\n`],
   [["backup", "--s3-endpoint", SECRET, "--s3-endpoint", PLAIN], "--s3-endpoint takes one value: using the last\n"],
+  [["tenant", "revoke", "t", "--label", "alice", "--label", "alice@*"], "run the command once for each label"],
   [["du", ".", `--etcd=${SECRET}`], "unknown option '--etcd=https://root:***@127.0.0.1:1'"],
   [["restore", "--list", "--from", SECRET], "--from: expected a directory, or s3://BUCKET/PREFIX"],
   [["restore", "--list", "--from", `./${SECRET}`], "https:/root:***@127.0.0.1:1: no such directory"],

@@ -78,15 +78,16 @@ export function registerTenant(program: Command): void {
     required: true,
     connects: true,
   });
-  withNodeOptions(replaceKey, { optional: true, namesTenant: true, effect: () => "irreversible" })
+  withNodeOptions(replaceKey, { optional: true, namesTenant: true })
     .description(
-      "Replace a tenant's key-encryption key. Revokes all of its credentials, so unmount first. Then kiseki tenant rotate --rewrite moves the existing data to the new key. The node must be running.",
+      "Replace a tenant's key-encryption key. Revokes all of its credentials, so it refuses while the tenant has mounts. Then kiseki tenant rotate --rewrite moves the existing data to the new key. The node must be running.",
     )
     .argument("<name>")
     .requiredOption("--out <file>", "credentials file to create (mode 0600); give the same file to resume an interrupted command")
     .option("--new-passphrase-file <file>", "file whose first line is the new file's passphrase (default: that of the old file)")
     .option("--new-passphrase-command <command>", "shell command that prints the new file's passphrase")
     .option("--days <n>", "validity of the new certificate in days", "3650")
+    .option("--force", "cut off the tenant's mounts, such as a thief's; they lose their unflushed writes")
     .action(async (name: string, options: TenantReplaceKeyOptions) => {
       const { replaceKeyCommand } = await import("./replace-key.ts");
       await replaceKeyCommand(name, options);
@@ -137,7 +138,7 @@ export function registerTenant(program: Command): void {
     withCaOptions(tenant.command("shred"), "pki directory of a node: authenticate with a one-time certificate instead of --credentials", {
       connects: true,
     }),
-    { namesTenant: true, effect: () => "irreversible" },
+    { namesTenant: true },
   )
     .description("Destroy a tenant's keys permanently. Its data can never be decrypted again, and its name cannot be reused.")
     .argument("<name>")

@@ -3,9 +3,16 @@ import type { Command } from "commander";
 import type { Effect } from "../shared/connect/choose-node.ts";
 import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, TenantRevokeOptions } from "./options.ts";
 
 const CA = "pki directory in a node's data directory; with --data-addr, a copy of it. An issuer's --credentials need none";
+
+/** If the last value counted, as for other options, the first label's grants would stay valid. */
+function onlyLabel(text: string, before: string | undefined): string {
+  if (before !== undefined && before !== text) throw new UsageError("--label takes one value; run the command once for each label");
+  return text;
+}
 
 export function registerGrants(tenant: Command): void {
   const declare = (name: string, effect: Effect, { connects = false } = {}): Command =>
@@ -56,10 +63,10 @@ export function registerGrants(tenant: Command): void {
       const { listGrantsCommand } = await import("./grants.ts");
       await listGrantsCommand(name, options);
     });
-  declare("revoke", "irreversible")
+  declare("revoke", "changes")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
-    .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'")
+    .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'", onlyLabel)
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .option("--keep-grants", "with the --serial of an issuer: leave its grants valid")

@@ -64,6 +64,7 @@ export interface TenantReplaceKeyOptions extends Partial<NodeOptions> {
   readonly days: string;
   readonly newPassphraseFile?: string;
   readonly newPassphraseCommand?: string;
+  readonly force?: boolean;
 }
 
 export interface TenantLimitOptions extends Partial<NodeOptions> {

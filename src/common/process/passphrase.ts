@@ -82,15 +82,17 @@ function emptyLine(path: string): CommandError {
 export function readNewPassphrase(source: PassphraseSource): Buffer {
   const path = "file" in source ? source.file : COMMAND_NAME;
   const content = readPassphrase(source);
-  const line = firstLine(content);
-  if (line.length === 0) throw emptyLine(path);
-  // Random bytes contain a line feed by chance, and the rest of them would be ignored.
-  if (!isUtf8(content) && content.subarray(0, line.length).equals(line) && content.subarray(0, -1).includes("\n")) {
-    process.stderr.write(
-      `kiseki: warning: ${path}: only the ${line.length} bytes before the first line feed are the passphrase; encode random bytes with base64\n`,
-    );
-  }
+  if (firstLine(content).length === 0) throw emptyLine(path);
+  requireWholePassphrase(content, path);
   return content;
+}
+
+/** Random bytes contain a line feed by chance, and the rest of them would be ignored. `option` gives another passphrase. @throws CommandError */
+export function requireWholePassphrase(content: Buffer, name: string, option?: string): void {
+  const line = firstLine(content);
+  if (isUtf8(content) || !content.subarray(0, line.length).equals(line) || !content.subarray(0, -1).includes("\n")) return;
+  const remedy = `encode random bytes with base64${option === undefined ? "" : `, and give them with ${option}`}`;
+  throw new CommandError(ExitStatus.failure, `${name}: is binary, and only the bytes before its first line feed would count; ${remedy}`);
 }
 
 /** Bun can only set up a terminal that is its input; stty(1) is part of coreutils. */

@@ -7,8 +7,8 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type Comparison, compareSites } from "./compare-sites.ts";
 import { requireNodeOf } from "./node-address.ts";
 
-/** What a command does to its site. An "irreversible" one destroys keys or revokes credentials. */
-export type Effect = "reads" | "changes" | "irreversible";
+/** What a command does to its site. */
+export type Effect = "reads" | "changes";
 
 export interface Intent {
   readonly effect: Effect;
@@ -29,7 +29,7 @@ export async function chooseNode(directory: DataDirectory, configured: GivenOpti
   const conflict = describeConflict(directory, configured, comparison);
   const choices = `give --data-dir ${directory.path} instead of --ca, or add --data-addr ${configured.text}`;
   const warn = (used: string): void => void process.stderr.write(`kiseki: warning: ${conflict}; using ${used}. To choose, ${choices}\n`);
-  if (verdict === "unknown" && effect !== "irreversible") {
+  if (verdict === "unknown" && effect === "reads") {
     warn(configured.text);
     return configured.text;
   }
