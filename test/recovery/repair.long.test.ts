@@ -31,7 +31,7 @@ test("[CHECK-3, TRUST-8, TRUST-10] after a repair, only the files of the lost pa
   expect(await serve("--verify")).toMatchObject({ status: 1, stdout: expect.stringContaining("kiseki serve --repair") });
 
   const repaired = await serve("--repair");
-  expect(repaired).toMatchObject({ status: 0, stdout: expect.stringContaining("2 databases checked, 1 repaired, 1 with losses") });
+  expect(repaired).toMatchObject({ status: 1, stdout: expect.stringContaining("2 databases checked, 1 repaired, 1 with losses") });
   const lost = /: lost: \d+ records, of inode (.*)/.exec(repaired.stdout)?.[1]?.split(", ").map(Number);
   await node.restart();
   // The mount reconnects, and drops its caches.

@@ -89,7 +89,7 @@ async function verify(dataDir: string, cluster: string | undefined): Promise<voi
     throw new CommandError(ExitStatus.failure, `${dataDir}: ${counted(report.damages, "corrupt item")}, listed above`);
 }
 
-/** It fails only if a database is still corrupt. Losses are accepted, which is what the operator has asked for. */
+/** Losses fail the command although the node can start, so that a script does not take the data for complete. */
 async function repair(dataDir: string): Promise<void> {
   process.umask(0o077);
   const { databases, repaired, withLosses, failed } = await repairDataDirectory(dataDir, print).catch((error: unknown) => {
@@ -97,6 +97,7 @@ async function repair(dataDir: string): Promise<void> {
   });
   print(`kiseki: ${counted(databases, "database")} checked, ${repaired} repaired, ${withLosses} with losses`);
   if (failed > 0) throw new CommandError(ExitStatus.failure, `${dataDir}: ${counted(failed, "database")} not repaired, listed above`);
+  if (withLosses > 0) throw new CommandError(ExitStatus.failure, `${dataDir}: the node can start, but has the losses listed above`);
 }
 
 /** A start that cannot succeed must not leave a data directory with new cluster keys behind. */
