@@ -22,7 +22,7 @@ import { counted, humanCount } from "../shared/output/quantities.ts";
 import { SyncReport } from "../shared/output/sync-report.ts";
 import type { RestoreSnapshotOptions } from "./options.ts";
 import { restage } from "./restage.ts";
-import { flushMount, parseArguments, requireLive } from "./target.ts";
+import { flushMount, parseArguments, requireLive, tryFlush } from "./target.ts";
 import { type TreeTarget, withTreeTarget } from "./tree-target.ts";
 
 const UNDO_PREFIX = "before-restore-";
@@ -36,7 +36,7 @@ export async function restoreCommand(given: readonly string[], options: RestoreS
     const { tool, shown } = target;
     requireWritableMount(target);
     const inodes = target.snapshots[0]?.inodes ?? 0;
-    await flushMount(target);
+    await flushBeforeRestore(target, options);
     const source = { namespace: target.namespace, snapshot: name, path: target.path };
     const stop = untilStopped();
     const config = { ...toolConfig(tool), trashDays: new GivenOptions(optionLayers()).read("trash_days") };
@@ -60,6 +60,14 @@ export async function restoreCommand(given: readonly string[], options: RestoreS
     const counts = `${counted(copied, "file")} restored, ${humanCount(updated)} with other attributes, ${humanCount(deleted)} deleted`;
     if (options.json !== true) process.stdout.write(`kiseki: restored ${printable(shown)} from ${name}: ${counts}\n`);
   });
+}
+
+/** A mount reports lost writes once, as at a full quota, and they are a reason to restore. Writes that stay unflushed would escape the undo. */
+async function flushBeforeRestore(target: TreeTarget, { undo }: RestoreSnapshotOptions): Promise<void> {
+  const failure = await tryFlush(target);
+  if (failure === null) return;
+  if (undo) await flushMount(target);
+  process.stderr.write(`kiseki: warning: ${failure}\n`);
 }
 
 /** The command would not need the mount's consent, but its user relies on a read-only mount to change nothing. */

@@ -130,13 +130,20 @@ export function requireLive({ mount }: Target): void {
     throw new CommandError(ExitStatus.failure, `${mount.mountpoint}: shows a snapshot; give a mount of the live namespace`);
 }
 
-/** The node recalls only the batches of mounts. This adds the writes to files that are still open on the command's mount. */
-export async function flushMount({ mount }: Target): Promise<void> {
+/** The node recalls only the batches of mounts. This adds the writes to files that are still open on the command's mount. @throws CommandError */
+export async function flushMount(target: Target): Promise<void> {
+  const failure = await tryFlush(target);
+  if (failure === null) return;
+  const remedy = "nothing was changed; to do without the mount's recent writes, give kiseki://NAMESPACE in place of the path";
+  throw new CommandError(ExitStatus.failure, `${failure}; ${remedy}`);
+}
+
+/** Flushes like flushMount, and returns the reason of a failure, or null. */
+export async function tryFlush({ mount }: Target): Promise<string | null> {
   const entry = mount === null ? null : mountAt(mount.mountpoint);
-  if (entry === null) return;
-  const failure = await flushOrReportLoss(entry).then(
+  if (entry === null) return null;
+  return await flushOrReportLoss(entry).then(
     (ended) => (ended === null ? null : `${entry.mountpoint}: ${ended}`),
-    (error: unknown) => messageOf(error).split(STAYS_MOUNTED)[0],
+    (error: unknown) => messageOf(error).split(STAYS_MOUNTED)[0] ?? "",
   );
-  if (failure !== null) process.stderr.write(`kiseki: warning: recent writes may be missing: ${failure}\n`);
 }
