@@ -1,6 +1,7 @@
 /**
  * Moves the chunks of a node or a cluster to another store. Runs without the switch copy while the nodes serve. The switch copies the rest
  * while they are stopped, gives the claim to the new store, and closes the old one's. No chunk is deleted.
+ * The metadata backup does leave the old store, where a later shred could not reach its wrapped keys.
  *
  * Unreferenced chunks move too: a mount outlasts the stop, and then commits the chunks that it has uploaded before it.
  *
@@ -20,7 +21,7 @@ import { handOver, keepingOwner, otherOwnerOf } from "#common/process/hand-over.
 import { requireOwner } from "#node/chunks/objects/owner-mark.ts";
 import { readAccess } from "#node/chunks/placement/access-file.ts";
 import { closeClaim, guestProblem, StoreClaim } from "#node/chunks/store-claim.ts";
-import { RECORDS } from "#node/chunks/store-records.ts";
+import { RECORDS, type StoreRecords } from "#node/chunks/store-records.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { MetadataObjects, unlessUnreadable } from "../backup/metadata-objects.ts";
 import { lockFile } from "../lock-file.ts";
@@ -33,6 +34,9 @@ import { openRawStore, type RawStore, type StoreAddress } from "./raw-store.ts";
 import { openSingleSite } from "./single-site.ts";
 import type { Site } from "./site.ts";
 import { alreadyThere, isSameStore, requireReservation, reserve } from "./target-store.ts";
+
+/** The record without which a store has no metadata backup: see metadata-objects.ts. */
+const SITE = "site";
 
 export interface MoveJob extends Pick<StoreCopy, "isSwitch" | "stop" | "onProgress" | "onCorruption"> {
   readonly dataDir: string;
@@ -104,8 +108,31 @@ async function fill(job: MoveJob, site: Site, source: RawStore, target: RawStore
   // A store that was unmounted or replaced meanwhile has listed too little.
   if (job.isSwitch) await requireHeld(site, source);
   await requireReservation(target, reservation);
+  if (job.isSwitch && counts.damages === 0) await copyMetadataBackup(source, target);
   if (job.isSwitch) await outdateMetadataBackups(new DataDirectory(dataDir), source, target, all);
   return { ...counts, reservation, placedTenants: all.filter((tenant) => !moving.has(tenant)) };
+}
+
+/** Keeps a recovery possible until the node has written its first backup to the new store. */
+async function copyMetadataBackup({ records: from }: RawStore, { records: to }: RawStore): Promise<void> {
+  if (from === null || to === null || (await to.has(SITE))) return;
+  for (const name of await backupRecords(from)) {
+    const content = await from.get(name);
+    if (content !== null) await to.put(name, content);
+  }
+}
+
+async function eraseMetadataBackup(records: StoreRecords): Promise<void> {
+  const names = await backupRecords(records);
+  // The lookup also tells a bucket's client whether there are versions to delete.
+  for (const name of names) if (await records.has(name)) await records.delete(name);
+  for (const name of names) if (name.startsWith("tenant-")) await records.eraseFormer?.(name, async () => undefined);
+}
+
+/** The names of the metadata backup's records. The site comes last, so a store that has it has the others. */
+async function backupRecords(records: StoreRecords): Promise<string[]> {
+  const names = await Promise.all(["tenant-", "copy-", `${SITE}-`].map((prefix) => records.names(prefix)));
+  return [...names.flat(), SITE];
 }
 
 /**
@@ -148,5 +175,10 @@ async function closeSource({ to, dataDir, onCorruption }: MoveJob, site: Site, s
   } catch (error) {
     // The switch is in force, and a full or read-only store is a reason to move.
     onCorruption(`warning: ${source.name} could not be marked as replaced (${messageOf(error)}); start no node on it again`);
+  }
+  try {
+    await eraseMetadataBackup(source.records);
+  } catch (error) {
+    onCorruption(`warning: ${source.name} may keep the tenants' wrapped keys (${messageOf(error)}); empty it before you shred a tenant`);
   }
 }
