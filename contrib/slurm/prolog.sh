@@ -51,25 +51,33 @@ tenant=
 [ "${KISEKI_SLURM_MOUNT:-request}" != always ] || mounts=yes
 # The user writes the comment: it is split into words, and nothing in it is expanded.
 IFS=$' \t\r\n' read -r -d '' -a words < <(printf '%s\0' "${SLURM_JOB_COMMENT:-}")
-# A mistyped snapshot or namespace would give the job other data, so it fails the job. Any other unknown word may be the user's own note.
+# A mistyped snapshot, namespace or mount would let the job read or write other data, so it fails the job. Any other word may be a note.
 # These patterns allow letters that are missing, doubled or swapped, but no other word, such as kiseki-snakemake.
 LIKE_KISEKI='(^|[^/[:alnum:]])(kis[a-z]*|k[kisecy]{4,6})[^/[:alnum:]]*'
 LIKE_CHOICE='((sn|snap[a-z]*|s[napshot]{5,9}|ns|names[a-z]*|n[namespc]{4,10})($|[:=])|(snapshot|namespace)[^[:alnum:]])'
+LIKE_MOUNT='(mnt|m[mount]{3,5}s?|res[ults]{3,5}|r[esult]{6})($|[:=])'
+# A setting where a path belongs, as in kiseki:/train,snapshot:v1 or kiseki://datasets@v1.
+NOT_A_PATH='[,;]([^/,;]*[:=]|kiseki-|//[^/]*@)'
 mistyped=
 unknown=
 for word in "${words[@]}"; do
   case $word in
     kiseki*[,\;]kiseki-*[:=]*) mistyped=$word ;;
-    kiseki:*) datasets=${word#kiseki:} ;;
+    kiseki:*)
+      datasets=${word#kiseki:}
+      [[ ! ,$datasets =~ $NOT_A_PATH ]] || mistyped=$word
+      ;;
     kiseki-snapshot:?*) KISEKI_SNAPSHOT=${word#kiseki-snapshot:} ;;
     kiseki-namespace:?*) namespace=${word#kiseki-namespace:} && export KISEKI_NAMESPACE=$namespace ;;
     kiseki-mount) mounts=yes ;;
     kiseki-results) mounts=yes results=yes ;;
     kiseki-results:*) mounts=yes results=yes results_namespace=${word#kiseki-results:} ;;
     *)
-      if [[ ${word,,} =~ $LIKE_KISEKI$LIKE_CHOICE ]]; then
+      if [[ ${word,,} =~ $LIKE_KISEKI($LIKE_CHOICE|$LIKE_MOUNT) || ${word,,} =~ ^kiseki[-_][a-z]+[:=] ]]; then
         mistyped=$word
-      elif [[ ${word,,} =~ ^[^/[:alnum:]]*kiseki[-_:=/] || (${word,,} =~ ^-*(snapshot|namespace)[:=] && ${SLURM_JOB_COMMENT,,} = *kiseki*) ]]; then
+      elif [[ ${word,,} =~ ^-*(snapshot|namespace)[:=] && ${SLURM_JOB_COMMENT,,} = *kiseki* ]]; then
+        mistyped=$word
+      elif [[ ${word,,} =~ ^[^/[:alnum:]]*kiseki[-_:=/] ]]; then
         unknown=$word
       fi
       ;;

@@ -251,7 +251,7 @@ test("a missing or invalid settings file fails no job that asks for nothing; a B
   expect(await slurm.result(await slurm.submit("sbatch mounted.sh"))).toMatchObject({ state: "COMPLETED", output: READ });
 });
 
-test("a mistyped snapshot or namespace fails the job, another unknown word warns it, and other notes are ignored", async () => {
+test("a mistyped snapshot, namespace or mount fails the job, another unknown word warns it, and other notes are ignored", async () => {
   const taskAfter = async (comment: string) => {
     expect((await byHand("prolog.sh", 9020, comment)).status).toBe(0);
     const { status, stdout } = await byHand("task-prolog.sh", 9020);
@@ -268,14 +268,19 @@ test("a mistyped snapshot or namespace fails the job, another unknown word warns
     "kseki-snapshot:v1",
     "kiseki-sanpshot:v1",
     "kiseki-snapshot-v1",
+    "kiseki-version:v1",
+    "kiseki:snapshot:v1",
+    "kiseki:/train,snapshot=v1",
+    "kiseki://default@v1/train",
   ];
-  for (const word of [...snapshots, "kiseki-namespace=x", "kiseki:/train,kiseki-snapshot:v1"])
+  const mounts = ["kiseki-mnt", "kiseki-result", "kiseki-mount,kiseki-results", "kiseki:/train,kiseki-results"];
+  for (const word of [...snapshots, ...mounts, "kiseki-namespace=x", "kiseki:/train,kiseki-snapshot:v1"])
     expect(await taskAfter(`kiseki:/train ${word} v1`)).toEqual([1, word]);
-  for (const word of ["kiseki=/train", "kiseki-mnt", "kiseki-snakemake"]) expect(await taskAfter(word)).toEqual([0, word]);
+  for (const word of ["kiseki=/train", "kiseki-snakemake"]) expect(await taskAfter(word)).toEqual([0, word]);
   expect(await taskAfter("kiseki\u2013snapshot:v1")).toEqual([1, expect.stringMatching(/^kiseki.+snapshot:v1$/)]);
-  expect(await taskAfter("kiseki snapshot:v1")).toEqual([0, "snapshot:v1"]);
+  expect(await taskAfter("kiseki snapshot:v1")).toEqual([1, "snapshot:v1"]);
   expect(await taskAfter("snapshot:3 of kisumu-snp")).toEqual([0, undefined]);
-  expect(await taskAfter("kiseki:/missing kiseki-mnt")).toEqual([0, "kiseki-mnt"]);
+  expect(await taskAfter("kiseki:/missing:1:2 kiseki-trial")).toEqual([0, "kiseki-trial"]);
   expect(await taskAfter("kiseki test of /data/kiseki-snapshots")).toEqual([0, undefined]);
 });
 
