@@ -99,6 +99,8 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   expect(JSON.parse(await snapshot("create", mount, "later", "--prefix", "l", "--keep", "1", "--json")).kept).toEqual([
     { name: "logged", reasons: expect.arrayContaining(["held", "granted"]) },
   ]);
+  // A mount that ends before it has reconnected cannot end its session.
+  await until(async () => (await run(KISEKI, ["status", reader.path])).status === 0, "the snapshot's mount to reconnect");
   await reader.unmount();
   expect(await Promise.all([snapshotTree(cluster, "imported"), snapshotTree(cluster, "logged")])).toEqual([imported, logged]);
   await snapshot("delete", mount, "imported");
