@@ -125,7 +125,7 @@ describe("-o snapshot", () => {
     declareFault();
     await snapshot("create", "reused");
     const stale = await mountSnapshot("reused");
-    await snapshot("delete", "reused", "--force");
+    await runOk(KISEKI, ["snapshot", "delete", live.path, "reused", "--force"]);
     await snapshot("create", "reused");
     expect(await failure(stale.path, "cat train/a/7")).toContain("Stale file handle");
     await crash(stale);
