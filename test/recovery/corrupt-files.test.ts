@@ -1,11 +1,13 @@
 /** One flipped bit in a node's journal, revocations or settings. */
+import { Database } from "bun:sqlite";
 import { afterEach, expect, test } from "bun:test";
-import { readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { cpSync, readFileSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { readRevoked } from "#common/pki/revoked.ts";
 import { journalPaths } from "#node/metadata/journal/journal.ts";
 import { consecutiveEntries, MARK_BYTES } from "#node/metadata/journal/journal-entry.ts";
 import { findFrames, firstKey } from "#node/metadata/journal/journal-frame.ts";
+import { META_QUERY } from "#node/metadata/tables/database.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { shardFile } from "../support/node/corrupt-shard.ts";
@@ -31,28 +33,35 @@ async function flipBehind(path: string, prefix: string): Promise<void> {
   await runOk("touch", ["-r", time, path]);
 }
 
-/** Flips a bit in the append that has the newest delta. */
-function flipNewestAppend(shard: string): void {
+/** The append that has the newest delta. `frame` is a part of `content`. */
+function newestAppend(shard: string): { path: string; content: Buffer; frame: Buffer; seq: number } {
   const appends = journalPaths(`${shard}-journal`).flatMap((path) => {
     const content = readFileSync(path);
     const seqOf = (frame: Buffer): number => [...consecutiveEntries(frame, frame.subarray(0, MARK_BYTES))].at(-1)?.seq ?? 0;
     return [...findFrames(content, firstKey(content) ?? 0).map((frame) => ({ path, content, frame, seq: seqOf(frame) }))];
   });
-  const { path, content, frame } = appends.reduce((a, b) => (b.seq > a.seq ? b : a));
-  frame[frame.length >> 1] ^= 1;
-  writeFileSync(path, content);
+  return appends.reduce((a, b) => (b.seq > a.seq ? b : a));
 }
 
-test("[TRUST-14] a corrupt newest append is reported, and a repair keeps all before it; the last release replays an intact one", async () => {
-  declareFault();
-  const node = await TestNode.start();
+/** Stores the files a, b and c, and kills the node. @returns whether the newest delta is only in the journal */
+async function killAfterFsync(node: TestNode): Promise<boolean> {
   const mount = await TestMount.mount(node);
-  // The database commits when the namespace is idle, so the kill follows the last fsync at once.
   const script = `import os
 for name in "abc": file = os.open(name, os.O_WRONLY | os.O_CREAT); os.write(file, b"x"); os.fsync(file)
 os.kill(${node.pid}, 9); os.system("cd /; ${KISEKI} umount --force ${mount.path}")`;
   await runOk("python3", ["-c", script], { cwd: mount.path });
   await node.kill();
+  const copy = tempDirectory();
+  cpSync(dirname(shardFile(node)), copy, { recursive: true });
+  using db = new Database(join(copy, "shard.db"));
+  return db.query<{ value: number }, [string]>(META_QUERY).get("lastSeq")?.value !== newestAppend(shardFile(node)).seq;
+}
+
+test("[TRUST-14] a corrupt newest append is reported, and a repair keeps all before it; the last release replays an intact one", async () => {
+  declareFault();
+  let node = await TestNode.start();
+  // On a busy machine, the database can commit before the kill.
+  while (!(await killAfterFsync(node))) node = await TestNode.start();
   const credentials = await node.credentials("t");
   const names = ({ addr }: TestNode) => runOk(KISEKI, ["ls", "kiseki://default/", "--data-addr", addr, "--credentials", credentials]);
   const dataDir = join(tempDirectory(), "data");
@@ -60,10 +69,12 @@ os.kill(${node.pid}, 9); os.system("cd /; ${KISEKI} umount --force ${mount.path}
   await using previous = await TestNode.start({ binary: PREVIOUS, dataDir });
   expect(await names(previous)).toBe("a\nb\nc\n");
 
-  flipNewestAppend(shardFile(node));
+  const { path, content, frame } = newestAppend(shardFile(node));
+  frame[frame.length >> 1] ^= 1;
+  writeFileSync(path, content);
   await node.restart();
+  await until(() => node.log().includes("but was synced up to delta"), "the node to report its journal unasked");
   expect(await status(node)).toMatchObject({ status: 1, stdout: expect.stringContaining("but was synced up to delta") });
-  expect(node.log()).toContain("but was synced up to delta");
   await node.stop();
   expect(await runOk(KISEKI, ["serve", "--repair", "--data-dir", node.dataDir])).toContain("the newest changes are lost");
   await node.restart();

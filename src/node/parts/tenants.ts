@@ -1,11 +1,13 @@
 /** The tenants that a node serves, with their sessions and cache policies. */
 
 import { rmSync } from "node:fs";
+import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { SESSION_TIMEOUT_MS } from "#common/protocol/limits.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import { Sessions } from "#node/coherence/sessions/sessions.ts";
+import { hasWal } from "#node/metadata/checkpoint/wal.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import type { NodeStorage, StorageNodeOptions } from "#node/node-storage.ts";
 import { PolicyStore } from "#node/tenant/policy/policy-store.ts";
@@ -41,6 +43,17 @@ export class TenantsPart {
     this.sessions.load();
     if (isRestored) await this.#adoptAll();
     rmSync(directory.restored, { force: true });
+    void this.#replayJournals();
+  }
+
+  /** Opens the shards that were open at a crash, so that a corrupt journal is reported although no client asks for its namespace. */
+  async #replayJournals(): Promise<void> {
+    for (const tenant of [...this.registry.byName.values()]) {
+      for (const { name, shard } of tenant.namespaces()) {
+        // The shard reports corruption itself, and its next use meets any other failure again.
+        await Promise.try(() => hasWal(this.#storage.engine.fileOf(tenant.name, name)) && shard.summary()).catch(discard);
+      }
+    }
   }
 
   /** A restored backup has deleted open files of sessions that no longer exist. */
