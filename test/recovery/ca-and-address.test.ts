@@ -180,7 +180,7 @@ test.each(BINARIES)("[DRILL-1, DRILL-3] a stopped member names its cluster, and 
   const { site, a, b, credentials } = await startCluster(binary);
   const [backup, restored] = [newDirectory(), newDirectory()];
   await runOk(binary, ["backup", "--cluster", site.file, "--data-dir", b.dataDir, "--to", backup]);
-  await runOk(binary, ["restore", "--from", backup, "--data-dir", restored]);
+  await runOk(binary, ["restore", "--from", backup, "--data-dir", restored, "--revocations-from", b.dataDir]);
   await a.stop();
   const limit = (dataDir: string, address: string) => operator(dataDir, address, credentials)("tenant limit t --inodes 88");
   expect(await limit(restored, site.addr)).toMatchObject(saying(3, `${restored}: its storage node is not running`));

@@ -76,7 +76,8 @@ test("[TRUST-14] a corrupt newest append is reported, and a repair keeps all bef
   await until(() => node.log().includes("but was synced up to delta"), "the node to report its journal unasked");
   expect(await status(node)).toMatchObject({ status: 1, stdout: expect.stringContaining("but was synced up to delta") });
   await node.stop();
-  expect(await runOk(KISEKI, ["serve", "--repair", "--data-dir", node.dataDir])).toContain("the newest changes are lost");
+  const repaired = await run(KISEKI, ["serve", "--repair", "--data-dir", node.dataDir]);
+  expect(repaired).toMatchObject({ status: 1, stdout: expect.stringContaining("the newest changes are lost") });
   await node.restart();
   expect(await names(node)).toStartWith("a\nb\n");
 });

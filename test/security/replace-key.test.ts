@@ -181,7 +181,7 @@ longTest("[KEY-1] backups from before and after a replacement restore, each unde
   await runOk(KISEKI, ["tenant", "replace-key", "t", ...here, "--credentials", old, "--out", next]);
   for (const { file, sums, backup } of [await writeAndBackUp(next, "after"), before]) {
     const dataDir = newDirectory();
-    await runOk(KISEKI, ["restore", "--from", backups, "--backup", backup, "--data-dir", dataDir]);
+    await runOk(KISEKI, ["restore", "--from", backups, "--backup", backup, "--data-dir", dataDir, "--ca", node.dataDir]);
     await using restored = await TestNode.start({ dataDir });
     await expect(connect(restored.addr, identityIn(old))).rejects.toThrow("revoked");
     if (file === old) await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", dataDir, "--credentials", old]);

@@ -27,7 +27,7 @@ const PAGE_ROUTES = ["GET /", "GET /page.js", "GET /page.css", "GET /data", "GET
 /** POST bodies are invalid on purpose: the response proves the route, and nothing is changed. /wipe takes no body, so it comes last. */
 const MOUNT_ROUTES = [
   ...["/stats", "/metrics", "/status", "/settings", "/activity", "/quota", "/profile?ms=1", "/file?ino=1"].map((path) => `GET ${path}`),
-  ...["/stage", "/release", "/handover", "/succession", "/wipe"].map((path) => `POST ${path}`),
+  ...["/stage", "/warmup", "/release", "/handover", "/succession", "/wipe"].map((path) => `POST ${path}`),
 ];
 const NODE_ROUTES = ["GET /status", "GET /address", "GET /site", "POST /backup/copied", "POST /backup"];
 
@@ -123,7 +123,7 @@ async function observeNode(): Promise<void> {
   await json("backup", "--data-dir data --to backup");
   await json("restore --list", "--from backup");
   await json("restore --check", "--from backup");
-  await json("restore", "--from backup --data-dir restored");
+  await json("restore", "--from backup --data-dir restored --revocations-from data");
   if (has("serve --http")) await routes("node-page", NODE_PAGE_PORT, PAGE_ROUTES);
   if (existsSync("data/control.sock")) await routes("node-control", "data/control.sock", NODE_ROUTES);
 }

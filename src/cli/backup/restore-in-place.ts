@@ -32,6 +32,14 @@ export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] 
   ]);
 }
 
+/** Call it last: the result is usable, but a script or a drill must not take it for complete. @throws CommandError */
+export function requireWholeBackups(tenants: RestoredMetadata["tenants"]): void {
+  const lacking = tenants.filter(({ madeAt, missing }) => madeAt === null || missing.length > 0).map(({ tenant }) => tenant);
+  if (lacking.length === 0) return;
+  const remedy = "the rest is recovered, so continue with it, or restore a full backup";
+  throw new CommandError(ExitStatus.failure, `the metadata backup lacks data of tenant ${lacking.join(", ")}; ${remedy}`);
+}
+
 /** @throws CommandError, NodeError, and system errors */
 export async function restoreInPlace(options: RestoreOptions): Promise<void> {
   const { from, dataDir } = options;
@@ -76,4 +84,5 @@ export async function restoreInPlace(options: RestoreOptions): Promise<void> {
     `next: kiseki serve --data-dir ${directory.path}; check the data; then: kiseki gc --data-dir ${directory.path} --take-store`,
   ];
   process.stdout.write(options.json === true ? `${JSON.stringify(report)}\n` : lines.map((line) => `kiseki: ${line}\n`).join(""));
+  requireWholeBackups(report.tenants);
 }

@@ -4,7 +4,7 @@ import { dirname, resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { recoverCluster } from "#node/recovery/rebuild-etcd.ts";
-import { describeBackups } from "../backup/restore-in-place.ts";
+import { describeBackups, requireWholeBackups } from "../backup/restore-in-place.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
@@ -57,4 +57,5 @@ export async function clusterRecover(options: ClusterRecoverOptions): Promise<vo
     `then start the other nodes with ${name} and empty directories, check the data, and run: kiseki gc --data-dir ${options.dataDir} --take-store`,
   ];
   reportOut(out, options.json === true ? `${JSON.stringify(report)}\n` : lines.map((text) => `kiseki: ${text}\n`).join(""));
+  requireWholeBackups(backups);
 }

@@ -13,6 +13,7 @@
  *     DIR/chunk-names.db                         deletions that this store may still execute; see chunks/fence/own-ledger.ts
  *     DIR/chunk-disks/<tenant>                   the tenant's chunks have a disk of their own; see chunks/local/chunk-disk.ts
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
+ *     DIR/*.json.sum                             checksums of the settings above; see common/config/checked-file.ts
  *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
  *     DIR/chunk-cache-dirs.json                  the cache's directories on other disks; see chunks/disk-cache/cache-directories.ts

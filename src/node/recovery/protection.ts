@@ -94,13 +94,6 @@ export class Protection {
     return await sweepForOperator(collector, tenants, request, GC_GRACE_SHORT_MS);
   }
 
-  /** See Committer.beforeReplacing. @throws NodeError "io" */
-  async beforeReplacing(tenant: Tenant): Promise<boolean> {
-    if (this.#backups === null || this.#options.backupIntervalMs === 0) return false;
-    await this.#backups.mark(tenant);
-    return true;
-  }
-
   /** Completes a shred in the metadata backup, if there is one. @throws NodeError "io" */
   async eraseKeys(tenant: string): Promise<void> {
     await this.#backups?.eraseKeys(tenant);
