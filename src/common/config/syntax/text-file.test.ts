@@ -25,6 +25,10 @@ test.each([
   ['{"a": [[], {}],\n"b": secret}', "not JSON: line 2: expected a value; text needs double quotes"],
   ["{'a': 1}", "not JSON: line 1: expected a field name in double quotes"],
   ['{"a":\n{"n": 1}', "not JSON: line 2: the file ends early"],
+  ['{"a": {}} x', "not JSON: line 1: unexpected text after the end"],
+  ['{"a" = 1}', "not JSON: line 1: expected a colon"],
+  ['{\r\n# note\r\n"a": {}}', "not JSON: line 2: comments are not allowed"],
+  ["\uFEFF\r\n", "not JSON: the file is empty"],
   ["{}\n{}", "not JSON: line 2: unexpected text after the end"],
   ['{"a": {"n": "secret"}}', "a.n: Invalid input: expected number, received string"],
 ])("the error for %j names the line or the field", (text, message) => {
