@@ -44,16 +44,12 @@ async function bigFile(path: string, { bigBytes, stop, onMeasure }: Work): Promi
   const buffer = Buffer.concat(Array.from({ length: BLOCK_BYTES / block.length }, () => block));
   const through = async (flags: string, step: (file: FileHandle, at: number) => Promise<unknown>): Promise<number> =>
     await timed(async () => {
-      const file = await open(path, flags);
-      try {
-        for (let at = 0; at < bigBytes; at += BLOCK_BYTES) {
-          stop.throwIfAborted();
-          await step(file, at);
-        }
-        if (flags === "w") await file.sync();
-      } finally {
-        await file.close();
+      await using file = await open(path, flags);
+      for (let at = 0; at < bigBytes; at += BLOCK_BYTES) {
+        stop.throwIfAborted();
+        await step(file, at);
       }
+      if (flags === "w") await file.sync();
     });
   const rate = (seconds: number): number => bigBytes / MIB / seconds;
   const written = await through("w", (file, at) => {
@@ -66,19 +62,15 @@ async function bigFile(path: string, { bigBytes, stop, onMeasure }: Work): Promi
 }
 
 async function syncs(path: string, { stop, onMeasure }: Work): Promise<void> {
-  const file = await open(path, "w");
-  try {
-    const seconds = await timed(async () => {
-      for (let i = 0; i < SYNCS; i++) {
-        stop.throwIfAborted();
-        await file.write("x", i);
-        await file.sync();
-      }
-    });
-    onMeasure({ what: "fsync after a small write", unit: "ms", value: (1_000 * seconds) / SYNCS });
-  } finally {
-    await file.close();
-  }
+  await using file = await open(path, "w");
+  const seconds = await timed(async () => {
+    for (let i = 0; i < SYNCS; i++) {
+      stop.throwIfAborted();
+      await file.write("x", i);
+      await file.sync();
+    }
+  });
+  onMeasure({ what: "fsync after a small write", unit: "ms", value: (1_000 * seconds) / SYNCS });
 }
 
 async function smallFiles(directory: string, { files, stop, onMeasure }: Work): Promise<void> {

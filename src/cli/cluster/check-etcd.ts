@@ -40,17 +40,13 @@ function explain(message: string, endpoint: string, { ca, cert, key }: ClusterFi
  * @throws CommandError if etcd is unsafe, or the endpoints belong to separate etcds, on which the nodes would not see each other's changes
  */
 export async function requireOneEtcd(file: ClusterFile, optOut?: string): Promise<EtcdStatuses> {
-  const client = etcdOf(file);
-  try {
-    const [separate, statuses] = await Promise.all([separateEtcdsProblem(file), client.statuses()]);
-    if (separate !== null) throw new CommandError(ExitStatus.failure, separate);
-    const unsafe = unsafeEtcdProblems(statuses, optOut);
-    if (unsafe.length === 0 || (await client.get(prefixOf(file) + Key.format()).catch(discard))) return statuses;
-    // An open etcd has the exit status of http://.
-    throw new CommandError(statuses.some(({ isOpen }) => isOpen) ? ExitStatus.usage : ExitStatus.failure, unsafe.join("; "));
-  } finally {
-    client.close();
-  }
+  using client = etcdOf(file);
+  const [separate, statuses] = await Promise.all([separateEtcdsProblem(file), client.statuses()]);
+  if (separate !== null) throw new CommandError(ExitStatus.failure, separate);
+  const unsafe = unsafeEtcdProblems(statuses, optOut);
+  if (unsafe.length === 0 || (await client.get(prefixOf(file) + Key.format()).catch(discard))) return statuses;
+  // An open etcd has the exit status of http://.
+  throw new CommandError(statuses.some(({ isOpen }) => isOpen) ? ExitStatus.usage : ExitStatus.failure, unsafe.join("; "));
 }
 
 /**
@@ -59,26 +55,22 @@ export async function requireOneEtcd(file: ClusterFile, optOut?: string): Promis
  */
 export async function checkEtcd(file: ClusterFile): Promise<{ warnings: string[]; notice: string | null }> {
   const { endpoints } = file.etcd;
-  const client = etcdOf(file);
-  try {
-    const failureOf = (endpoint: string): Promise<{ endpoint: string; cause: string }[]> =>
-      client.ping(endpoint).then(
-        () => [],
-        (error: unknown) => [{ endpoint, cause: explain(messageOf(error), endpoint, file.etcd) }],
-      );
-    const failures = (await Promise.all(endpoints.map(failureOf))).flat();
-    const problems = [...Map.groupBy(failures, ({ cause }) => cause)].map(
-      ([cause, failed]) => `etcd does not respond at ${failed.map(({ endpoint }) => endpoint).join(", ")}: ${cause}`,
+  using client = etcdOf(file);
+  const failureOf = (endpoint: string): Promise<{ endpoint: string; cause: string }[]> =>
+    client.ping(endpoint).then(
+      () => [],
+      (error: unknown) => [{ endpoint, cause: explain(messageOf(error), endpoint, file.etcd) }],
     );
-    if (failures.length === endpoints.length) throw new CommandError(ExitStatus.unreachable, problems.join(". "));
-    await client.get(prefixOf(file) + Key.format()).catch((error: unknown) => {
-      if (isAccessDenied(error)) throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
-      // Other failures, such as an election, may pass before a node starts.
-      problems.push(`etcd serves no reads (${messageOf(error)}); nodes wait until its members have a quorum`);
-    });
-    const statuses = await requireOneEtcd(file, "give --insecure-etcd");
-    return { warnings: problems, notice: oldEtcdNotice(statuses.map(({ status }) => status?.version ?? null)) };
-  } finally {
-    client.close();
-  }
+  const failures = (await Promise.all(endpoints.map(failureOf))).flat();
+  const problems = [...Map.groupBy(failures, ({ cause }) => cause)].map(
+    ([cause, failed]) => `etcd does not respond at ${failed.map(({ endpoint }) => endpoint).join(", ")}: ${cause}`,
+  );
+  if (failures.length === endpoints.length) throw new CommandError(ExitStatus.unreachable, problems.join(". "));
+  await client.get(prefixOf(file) + Key.format()).catch((error: unknown) => {
+    if (isAccessDenied(error)) throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
+    // Other failures, such as an election, may pass before a node starts.
+    problems.push(`etcd serves no reads (${messageOf(error)}); nodes wait until its members have a quorum`);
+  });
+  const statuses = await requireOneEtcd(file, "give --insecure-etcd");
+  return { warnings: problems, notice: oldEtcdNotice(statuses.map(({ status }) => status?.version ?? null)) };
 }

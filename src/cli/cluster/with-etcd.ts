@@ -11,10 +11,6 @@ export async function withEtcd(
   work: (etcd: EtcdClient, prefix: string, file: ClusterFile) => Promise<void>,
 ): Promise<void> {
   const file = fileOf(options);
-  const etcd = etcdOf(file);
-  try {
-    await withEtcdErrors(file, () => work(etcd, prefixOf(file), file));
-  } finally {
-    etcd.close();
-  }
+  using etcd = etcdOf(file);
+  await withEtcdErrors(file, () => work(etcd, prefixOf(file), file));
 }

@@ -1,9 +1,11 @@
 /** Implements `kiseki debug`. */
-import { closeSync, constants, existsSync, fstatSync, openSync, readdirSync, readFileSync, readlinkSync, readSync } from "node:fs";
+import { constants, existsSync, fstatSync, openSync, readdirSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { release, version } from "node:os";
 import { join, resolve } from "node:path";
 import { ControlClient } from "#client/control/client.ts";
+import { closing } from "#common/closing.ts";
 import { messageOf } from "#common/message-of.ts";
+import { orDefault } from "#common/or-default.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
@@ -53,11 +55,7 @@ export async function debugCommand(text: string, options: DebugOptions): Promise
 
 /** The file's text, or null if it is unreadable. */
 function readText(path: string): string | null {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => readFileSync(path, "utf8"));
 }
 
 /** The kernel's request queue, from /sys/fs/fuse/connections/N. N is the minor number of the mount's device. */
@@ -85,11 +83,7 @@ function addProcess(parts: Map<string, string>, pid: number): void {
 }
 
 function listed(directory: string): string[] {
-  try {
-    return readdirSync(directory);
-  } catch {
-    return [];
-  }
+  return orDefault([], () => readdirSync(directory));
 }
 
 /**
@@ -119,16 +113,12 @@ function isAppendedTo(pid: number, fd: string): boolean {
 }
 
 function readEnd(path: string): string {
-  const fd = openSync(path, "r");
-  try {
-    const stat = fstatSync(fd);
-    if (!stat.isFile()) return "";
-    const bytes = Buffer.alloc(Math.min(stat.size, LOG_MAX_BYTES));
-    const length = readSync(fd, bytes, 0, bytes.length, stat.size - bytes.length);
-    return bytes.toString("utf8", 0, length);
-  } finally {
-    closeSync(fd);
-  }
+  using file = closing(openSync(path, "r"));
+  const stat = fstatSync(file.fd);
+  if (!stat.isFile()) return "";
+  const bytes = Buffer.alloc(Math.min(stat.size, LOG_MAX_BYTES));
+  const length = readSync(file.fd, bytes, 0, bytes.length, stat.size - bytes.length);
+  return bytes.toString("utf8", 0, length);
 }
 
 /** Adds the mount's own reports. A failure to respond is recorded too. */

@@ -4,6 +4,7 @@ import { resolve } from "node:path";
 import { DEVICE_FD, MEMORY_FD, MEMORY_NAME } from "#client/supervisor/descriptors.ts";
 import { isAbandoned, isOver } from "#client/supervisor/memory-header.ts";
 import { SupervisorProcess } from "#client/supervisor/supervisor-process.ts";
+import { orDefault } from "#common/or-default.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { FUSE_RDEV } from "#common/process/lifecycle/passed-device.ts";
 
@@ -21,9 +22,8 @@ export async function resumeKilledMount(mountpoint: string): Promise<void> {
 }
 
 function hasDescriptors(): boolean {
-  try {
-    return fstatSync(DEVICE_FD).rdev === FUSE_RDEV && readlinkSync(`/proc/self/fd/${MEMORY_FD}`).startsWith(`/memfd:${MEMORY_NAME} `);
-  } catch {
-    return false;
-  }
+  return orDefault(
+    false,
+    () => fstatSync(DEVICE_FD).rdev === FUSE_RDEV && readlinkSync(`/proc/self/fd/${MEMORY_FD}`).startsWith(`/memfd:${MEMORY_NAME} `),
+  );
 }

@@ -2,7 +2,9 @@
 
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
+import { orDefault } from "#common/or-default.ts";
 import { REALTIME_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { procStat } from "#common/process/system/proc-files.ts";
 import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
@@ -60,22 +62,14 @@ export async function waitForChild(pid: number): Promise<number> {
 
 /** A process's name, parent and group, or null if it has exited. */
 export function processInfo(pid: number): ProcessInfo | null {
-  try {
-    const [, name = "", state, parent, group] = /^\d+ \((.*)\) (\S) (\d+) (\d+) /s.exec(readFileSync(`/proc/${pid}/stat`, "utf8")) ?? [];
-    return state === undefined || state === "Z" ? null : { pid, name, parent: Number(parent), group: Number(group) };
-  } catch {
-    return null;
-  }
+  const stat = procStat(pid);
+  return stat === null || stat.state === "Z" ? null : { pid, name: stat.name, parent: stat.parent, group: stat.group };
 }
 
 export const isMountProcess = (pid: number): boolean => runsOneOf(pid, MOUNT_COMMANDS);
 
 function runsOneOf(pid: number, commands: readonly string[]): boolean {
-  try {
-    return commands.includes(readFileSync(`/proc/${pid}/cmdline`, "latin1").split("\0")[1] ?? "");
-  } catch {
-    return false;
-  }
+  return orDefault(false, () => commands.includes(readFileSync(`/proc/${pid}/cmdline`, "latin1").split("\0")[1] ?? ""));
 }
 
 /** The children of this process that hidepid hides: set-id and other non-dumpable programs. */

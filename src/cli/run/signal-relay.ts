@@ -5,9 +5,10 @@
  * The receiver of a signal cannot tell the two cases apart. A witness can: an idle child with these signals blocked, in which a signal to the whole group
  * stays pending.
  */
-import { closeSync, readFileSync } from "node:fs";
+import { closeSync } from "node:fs";
 import { constants } from "node:os";
 import { JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { procStatus } from "#common/process/system/proc-files.ts";
 import { createPipe, spawn } from "#ffi/libc/spawn.ts";
 import { processInfo } from "./children.ts";
 import { ownStrings } from "./inheritance.ts";
@@ -21,11 +22,7 @@ const bitOf = (signal: Signal): bigint => 1n << BigInt(constants.signals[signal]
 
 /** A signal set of proc_pid_status(5); empty if the process has exited. */
 function signalsOf(pid: number, field: "SigIgn" | "ShdPnd"): bigint {
-  try {
-    return BigInt(`0x${new RegExp(`^${field}:\\s*(\\w+)`, "m").exec(readFileSync(`/proc/${pid}/status`, "latin1"))?.[1] ?? 0}`);
-  } catch {
-    return 0n;
-  }
+  return BigInt(`0x${procStatus(pid)?.(field)[0] ?? 0}`);
 }
 
 interface Witness {

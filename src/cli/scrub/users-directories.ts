@@ -6,6 +6,7 @@ import { NOTES } from "#client/cache/kept/own-directories.ts";
 import { KEPT_BUILD, NODE_LOCK } from "#client/cache/pool/cache-directory.ts";
 import { directoryTemplates } from "#common/config/config-file.ts";
 import { accountNames, localHomes } from "#common/config/syntax/accounts.ts";
+import { orDefault } from "#common/or-default.ts";
 
 const USER_VARIABLE = /\$(?:\{(?:USER|UID)\}|(?:USER|UID)\b)/g;
 
@@ -48,7 +49,7 @@ export function usersKeptDirectories(): { path: string; owner: string }[] {
   const configured = templates.flatMap((template) => usersDirectories(template, mayHavePools));
   const notes = ["/tmp/kiseki-$UID", "/run/user/$UID/kiseki"].flatMap((runtime) => matching(join(runtime, NOTES)));
   return [...new Set([...configured, ...notes.flatMap(notedIn).filter(mayHavePools)])].flatMap((path) => {
-    const stat = unlessUnreadable(() => lstatSync(path));
+    const stat = orDefault(null, () => lstatSync(path));
     return stat?.isDirectory() === true && stat.uid !== 0 ? [{ path, owner: `${stat.uid}:${stat.gid}` }] : [];
   });
 }
@@ -56,7 +57,7 @@ export function usersKeptDirectories(): { path: string; owner: string }[] {
 /** A user writes these notes, so they count only for that user's own directories. */
 function notedIn(notes: string): string[] {
   const uid = ownerOf(notes);
-  const paths = namesIn(notes).flatMap((name) => unlessUnreadable(() => readlinkSync(join(notes, name))) ?? []);
+  const paths = namesIn(notes).flatMap((name) => orDefault(null, () => readlinkSync(join(notes, name))) ?? []);
   return paths.filter((path) => uid !== null && path.startsWith("/") && ownerOf(path) === uid);
 }
 
@@ -79,21 +80,12 @@ function matching(template: string): string[] {
   return paths;
 }
 
-/** Any user can create a match that root cannot read, such as a FUSE mount. That must not stop the scrub of the others. */
-function unlessUnreadable<T>(read: () => T): T | null {
-  try {
-    return read();
-  } catch {
-    return null;
-  }
-}
-
 function namesIn(path: string): string[] {
-  return unlessUnreadable(() => readdirSync(path).sort()) ?? [];
+  return orDefault(null, () => readdirSync(path).sort()) ?? [];
 }
 
 /** The uid that owns `path`, or null if it is not a directory, or is unreadable. */
 function ownerOf(path: string): number | null {
-  const stat = unlessUnreadable(() => lstatSync(path));
+  const stat = orDefault(null, () => lstatSync(path));
   return stat?.isDirectory() === true ? stat.uid : null;
 }

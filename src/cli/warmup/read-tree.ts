@@ -1,6 +1,7 @@
 /** Warms up a mount by reading through it. The kernel checks the permissions, and nothing is pinned. */
-import { closeSync, constants, lstatSync, openSync, readdirSync, readlinkSync, readSync, realpathSync, statSync } from "node:fs";
+import { constants, lstatSync, openSync, readdirSync, readlinkSync, readSync, realpathSync, statSync } from "node:fs";
 import { LINKS_NAMED_MAX, type UnstagedLink } from "#client/staging/reports.ts";
+import { closing } from "#common/closing.ts";
 import { codeOf } from "#common/code-of.ts";
 import { ExitStatus, reportFailure } from "#common/process/failure.ts";
 import { join, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
@@ -66,12 +67,8 @@ export class TreeReader {
   }
 
   #readFile(path: string): void {
-    const fd = openSync(pathBytes(path), constants.O_RDONLY | constants.O_NONBLOCK);
-    try {
-      for (let got = readSync(fd, this.#buffer); got > 0; got = readSync(fd, this.#buffer)) this.bytes += got;
-      this.files++;
-    } finally {
-      closeSync(fd);
-    }
+    using file = closing(openSync(pathBytes(path), constants.O_RDONLY | constants.O_NONBLOCK));
+    for (let got = readSync(file.fd, this.#buffer); got > 0; got = readSync(file.fd, this.#buffer)) this.bytes += got;
+    this.files++;
   }
 }

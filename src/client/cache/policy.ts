@@ -2,12 +2,12 @@
  * The client's side of the cache policy (common/protocol/model/policy.ts). It is fetched when a session starts, saved in the pool for a start
  * without a node, and applied to the mount's options.
  */
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
 import { formatSize } from "#common/config/syntax/units.ts";
 import type { Logger } from "#common/log.ts";
 import { beginFallback } from "#common/metrics/fallbacks.ts";
+import { readJsonOrNull } from "#common/or-default.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -206,10 +206,8 @@ function storePolicy(poolPath: string, policy: EffectivePolicy & Pick<OpenedPoli
 
 /** The saved policy, or null if it is missing or invalid. */
 function readStoredPolicy(poolPath: string): Omit<OpenedPolicy, "origin"> | null {
-  try {
-    const { unset, ...policy } = storedSchema.parse(JSON.parse(readFileSync(join(poolPath, POLICY_FILE), "utf8")));
-    return { policy, unset };
-  } catch {
-    return null;
-  }
+  const stored = readJsonOrNull(join(poolPath, POLICY_FILE), storedSchema);
+  if (stored === null) return null;
+  const { unset, ...policy } = stored;
+  return { policy, unset };
 }

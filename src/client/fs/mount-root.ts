@@ -89,12 +89,7 @@ export class MountRoot implements SyntheticDirectory {
     const index = this.#indexes.get(ns);
     const open = index === undefined ? undefined : this.#volumes[index];
     if (open !== undefined) return Promise.resolve(open);
-    let opening = this.#opening.get(ns);
-    if (opening === undefined) {
-      opening = this.#open(ns).finally(() => this.#opening.delete(ns));
-      this.#opening.set(ns, opening);
-    }
-    return opening;
+    return this.#opening.getOrInsertComputed(ns, () => this.#open(ns).finally(() => this.#opening.delete(ns)));
   }
 
   async #open(ns: string): Promise<Volume> {

@@ -7,6 +7,7 @@
 
 import { backoffMs } from "#common/async/backoff.ts";
 import { pollUntil } from "#common/async/poll.ts";
+import { orDefault } from "#common/or-default.ts";
 import { ExitStatus } from "#common/process/failure.ts";
 import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
@@ -198,11 +199,7 @@ export class SupervisorProcess {
   /** The mount's log file. null: standard error, also if the memory is too corrupt to name the log. */
   async #logFile(): Promise<string | null> {
     const { SupervisedMemory } = await import("./supervised-memory.ts");
-    try {
-      return SupervisedMemory.restore(this.#fds.memory).settings.config.logFile;
-    } catch {
-      return null;
-    }
+    return orDefault(null, () => SupervisedMemory.restore(this.#fds.memory).settings.config.logFile);
   }
 
   /** A blocked process keeps the connection open, so every call would hang instead of failing. It exits when its pages are unlocked. */

@@ -1,4 +1,5 @@
 /** Splits long work on the main thread into time slices, so that requests, timers and signals are served in between. */
+import { setImmediate as nextTurn } from "node:timers/promises";
 
 /** The delay that a request can tolerate. Yielding this often costs nothing measurable. */
 const SLICE_MS = 5;
@@ -22,7 +23,7 @@ export class TimeSlices {
   }
 
   async #nextSlice(): Promise<void> {
-    await new Promise((resolve) => setImmediate(resolve));
+    await nextTurn();
     this.#pause = undefined;
     this.#endMs = performance.now() + SLICE_MS;
     this.#signal?.throwIfAborted();

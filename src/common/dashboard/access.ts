@@ -4,7 +4,8 @@
  * an operator's certificate.
  */
 import { createHash, timingSafeEqual } from "node:crypto";
-import { closeSync, fstatSync, openSync } from "node:fs";
+import { fstatSync, openSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { isLoopback } from "#common/config/loopback.ts";
 import { readTextFile } from "#common/config/syntax/text-file.ts";
 import { isPrivateFile } from "#common/process/private-file.ts";
@@ -31,12 +32,9 @@ export function readSecret(path: string): string {
   } catch (error) {
     throw new Error(`${path}: can't be read (${(error as NodeJS.ErrnoException).code})`, { cause: error });
   }
-  try {
-    if (!isPrivateFile(fd, fstatSync(fd).mode)) throw new Error(`${path}: other users can read it; run: chmod 600 ${path}`);
-    return readTextFile(path, fd);
-  } finally {
-    closeSync(fd);
-  }
+  using _opened = closing(fd);
+  if (!isPrivateFile(fd, fstatSync(fd).mode)) throw new Error(`${path}: other users can read it; run: chmod 600 ${path}`);
+  return readTextFile(path, fd);
 }
 
 /** The first line of a token file. @throws Error, one line */

@@ -3,6 +3,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
+import { orDefault } from "#common/or-default.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import { replacedAtMsOf } from "#common/transport/tls/replaced-ca.ts";
 import { type CertificateAndKey, makeCa } from "./certificates.ts";
@@ -19,11 +20,7 @@ export function makeNextCa({ cluster, ca }: { readonly cluster: string; readonly
 
 /** Whether the certificate and the key are intact, and belong together. */
 export function isWholeCa({ cert, key }: CertificateAndKey): boolean {
-  try {
-    return new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
-  } catch {
-    return false;
-  }
+  return orDefault(false, () => new X509Certificate(cert).checkPrivateKey(createPrivateKey(key)));
 }
 
 /** TLS refuses the former CA's certificates anyway. Revoking them keeps the listings true, and ends the sessions of grants. */

@@ -1,7 +1,7 @@
 /** A storage node often runs as a user of its own, and cannot open the files that root's commands create for it. */
 import { closeSync, constants, fchownSync, fstatSync, lstatSync, mkdirSync, openSync, statSync } from "node:fs";
 import { dirname } from "node:path";
-import { codeOf } from "#common/code-of.ts";
+import { unlessMissing } from "#common/or-default.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
 import { syncPath } from "./replace-file.ts";
 
@@ -43,12 +43,7 @@ export function handOver(path: string, owner: Owner | null, scope: Scope): void 
 }
 
 function openUnlessGone(path: string): number | null {
-  try {
-    return openSync(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK);
-  } catch (error) {
-    if (codeOf(error) === "ENOENT") return null;
-    throw error;
-  }
+  return unlessMissing(() => openSync(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK));
 }
 
 /** Creates a private directory and its missing parents, durably. @throws system errors */

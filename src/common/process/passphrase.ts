@@ -1,6 +1,7 @@
 /** Asks for a passphrase on the terminal, without showing it, or reads it from a file or a command. */
 import { isUtf8 } from "node:buffer";
 import { closeSync, fstatSync, openSync, readSync, writeSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { firstLine } from "./byte-order-mark.ts";
 import { CommandError, ExitStatus } from "./failure.ts";
 import { isPrivateFile } from "./private-file.ts";
@@ -53,25 +54,22 @@ function runPassphraseCommand(command: string): Buffer {
  * @throws CommandError, or the system's error.
  */
 function readPassphraseFile(path: string): Buffer {
-  const fd = openSync(path, "r");
-  try {
-    const stat = fstatSync(fd);
-    if (stat.isFile() && !isPrivateFile(fd, stat.mode)) {
-      throw new CommandError(ExitStatus.failure, `${path}: group or others can access this file; run: chmod 600 ${path}`);
-    }
-    const buffer = Buffer.alloc(PASSPHRASE_MAX_BYTES + 1);
-    let length = 0;
-    for (let got = -1; got !== 0 && length < buffer.length; length += got) got = readSync(fd, buffer, length, buffer.length - length, null);
-    const content = buffer.subarray(0, length);
-    // A password manager may write any amount of notes to a pipe after the first line.
-    if (length > PASSPHRASE_MAX_BYTES && (stat.isFile() || !content.includes("\n"))) {
-      throw new CommandError(ExitStatus.failure, `${path}: too long for a passphrase file`);
-    }
-    if (/^\r?(?:\n|$)/.test(content.toString("latin1", 0, 2))) throw emptyLine(path);
-    return content;
-  } finally {
-    closeSync(fd);
+  using opened = closing(openSync(path, "r"));
+  const stat = fstatSync(opened.fd);
+  if (stat.isFile() && !isPrivateFile(opened.fd, stat.mode)) {
+    throw new CommandError(ExitStatus.failure, `${path}: group or others can access this file; run: chmod 600 ${path}`);
   }
+  const buffer = Buffer.alloc(PASSPHRASE_MAX_BYTES + 1);
+  let length = 0;
+  for (let got = -1; got !== 0 && length < buffer.length; length += got)
+    got = readSync(opened.fd, buffer, length, buffer.length - length, null);
+  const content = buffer.subarray(0, length);
+  // A password manager may write any amount of notes to a pipe after the first line.
+  if (length > PASSPHRASE_MAX_BYTES && (stat.isFile() || !content.includes("\n"))) {
+    throw new CommandError(ExitStatus.failure, `${path}: too long for a passphrase file`);
+  }
+  if (/^\r?(?:\n|$)/.test(content.toString("latin1", 0, 2))) throw emptyLine(path);
+  return content;
 }
 
 function emptyLine(path: string): CommandError {

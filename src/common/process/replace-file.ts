@@ -5,18 +5,15 @@
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { open, rename, rm, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
+import { closing } from "#common/closing.ts";
 import { openOwned } from "./owned-file.ts";
 
 const PRIVATE_MODE = 0o600;
 
 /** Makes a file's content, or a directory's entries, survive power loss. */
 export function syncPath(path: string): void {
-  const fd = openSync(path, "r");
-  try {
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
+  using file = closing(openSync(path, "r"));
+  fsyncSync(file.fd);
 }
 
 /** Like syncPath, without blocking the event loop. */

@@ -1,6 +1,7 @@
 /** Checks, copies, renames and deletes a database's file together with its sums (page-sums.ts). */
 import { closeSync, existsSync, fstatSync, openSync, readFileSync, readSync, renameSync, rmSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { PAGE_BYTES } from "#ffi/sqlite/page-hooks.ts";
 import { ENTRY_BYTES, firstUnknownPage, PageSums, removeSums, sumsPath } from "./page-sums.ts";
 
@@ -45,7 +46,7 @@ export async function badPagesOf(database: string): Promise<number[]> {
   const bad: number[] = [];
   for (let first = 1; first <= last; first += STEP_PAGES) {
     for (const page of badPagesAmong(database, fd, first, last)) bad.push(page);
-    await new Promise((resolve) => setImmediate(resolve));
+    await nextTurn();
   }
   return bad;
 }

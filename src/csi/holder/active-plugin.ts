@@ -5,9 +5,10 @@
  * A file names it. Each plugin reads the file in every round, so the last of two concurrent writers wins. Nothing depends on exclusion:
  * a mount accepts one live upgrade and one supervisor at a time.
  */
-import { mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync } from "node:fs";
 import { dirname } from "node:path";
 import { z } from "zod";
+import { readJsonOrNull } from "#common/or-default.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import { isRunning, startTicksOf } from "#common/process/system/start-ticks.ts";
 
@@ -39,10 +40,6 @@ export class ActivePlugin {
   }
 
   #read(): PluginRecord | null {
-    try {
-      return recordSchema.parse(JSON.parse(readFileSync(this.#path, "utf8")));
-    } catch {
-      return null;
-    }
+    return readJsonOrNull(this.#path, recordSchema);
   }
 }

@@ -11,6 +11,7 @@ import { dirname, join } from "node:path";
 import { z } from "zod";
 import { type HolderMessage, holderIdentity, trySend } from "#client/supervisor/holder-link.ts";
 import { pollUntil } from "#common/async/poll.ts";
+import { orDefault } from "#common/or-default.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { type DescriptorMessage, DescriptorSocket } from "#ffi/libc/fd-passing.ts";
@@ -24,11 +25,7 @@ export const requestSchema = z.object({ sendTo: z.string() });
 const endSchema = z.object({ count: z.int() });
 
 export function parseMessage<T>(schema: z.ZodType<T>, text: string): T | null {
-  try {
-    return schema.parse(JSON.parse(text));
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => schema.parse(JSON.parse(text)));
 }
 
 /** Owns the descriptors of one message. */

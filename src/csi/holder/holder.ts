@@ -8,6 +8,7 @@ import { holderIdentity } from "#client/supervisor/holder-link.ts";
 import { isOver } from "#client/supervisor/memory-header.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
+import { orDefault } from "#common/or-default.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { type DescriptorMessage, DescriptorSocket } from "#ffi/libc/fd-passing.ts";
@@ -124,11 +125,7 @@ export class Holder {
   }
 
   #identityAtPath(): string | null {
-    try {
-      return holderIdentity(this.#path);
-    } catch {
-      return null;
-    }
+    return orDefault(null, () => holderIdentity(this.#path));
   }
 
   /** A killed mount cannot send its descriptors to a later holder itself. Returns whether such a holder has them. */

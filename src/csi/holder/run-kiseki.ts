@@ -1,6 +1,7 @@
 /** Runs this binary's commands as children, since a process that waits for a FUSE reply cannot exit. */
 import { withTimeout } from "#common/async/timeout.ts";
 import type { Logger } from "#common/log.ts";
+import { orDefault } from "#common/or-default.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { ownCommand } from "#common/process/lifecycle/own-command.ts";
 
@@ -54,11 +55,7 @@ export async function forwardLog(stream: ReadableStream<Uint8Array>, mountpoint:
 }
 
 function recordOf(line: string): object | null {
-  try {
-    return line.startsWith("{") ? (JSON.parse(line) as object) : null;
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => (line.startsWith("{") ? (JSON.parse(line) as object) : null));
 }
 
 /** Warnings precede the failure's line, and the mount's other output may follow it. */

@@ -7,6 +7,7 @@ import { backoffMs } from "#common/async/backoff.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
+import { orDefault } from "#common/or-default.ts";
 import { servingEnvironment } from "#common/process/lifecycle/own-command.ts";
 import { isDisconnected } from "#common/process/lifecycle/passed-device.ts";
 import { findRuntimeEntry, livePidOf, type RuntimeEntry, runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
@@ -38,11 +39,7 @@ export interface TakeoverSettings {
 
 /** Whether the process shares this one's container. One that has exited does not. */
 export function isInThisContainer(pid: number | null): boolean {
-  try {
-    return pid !== null && readlinkSync(`/proc/${pid}/ns/mnt`) === readlinkSync("/proc/self/ns/mnt");
-  } catch {
-    return false;
-  }
+  return orDefault(false, () => pid !== null && readlinkSync(`/proc/${pid}/ns/mnt`) === readlinkSync("/proc/self/ns/mnt"));
 }
 
 /** A resumed mount runs the binary that was killed, and keeps that container's image in use. A process that has exited runs none. */

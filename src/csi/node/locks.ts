@@ -1,8 +1,9 @@
 /** One queue for each name, across all plugins of the machine. The kernel releases the locks of a plugin that is killed. */
 
-import { closeSync, openSync } from "node:fs";
+import { openSync } from "node:fs";
 import { pollUntil } from "#common/async/poll.ts";
 import { KeyedSerial } from "#common/async/serial.ts";
+import { closing } from "#common/closing.ts";
 import { tryLockByte } from "#ffi/libc/flock.ts";
 import { keyOf } from "./records.ts";
 
@@ -22,15 +23,11 @@ export class Locks {
   /** Runs `work` after all earlier work of this name, unless `signal` has aborted by then. */
   run<T>(name: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
     return this.#queues.run(name, async () => {
-      const fd = openSync(this.#file, "a", 0o600);
-      try {
-        const offset = Number.parseInt(keyOf(name).slice(0, OFFSET_DIGITS), 16);
-        await pollUntil(() => signal?.aborted === true || tryLockByte(fd, offset), { everyMs: POLL_MS });
-        signal?.throwIfAborted();
-        return await work();
-      } finally {
-        closeSync(fd);
-      }
+      using opened = closing(openSync(this.#file, "a", 0o600));
+      const offset = Number.parseInt(keyOf(name).slice(0, OFFSET_DIGITS), 16);
+      await pollUntil(() => signal?.aborted === true || tryLockByte(opened.fd, offset), { everyMs: POLL_MS });
+      signal?.throwIfAborted();
+      return await work();
     });
   }
 }

@@ -2,7 +2,8 @@
  * The audit log, DIR/audit.log: one JSON line for each session and each administrative action. The file is opened for each line, so it can be
  * renamed at any time, and commands can append while the node runs. Each peer has its own rate limits, so a flood hides nobody else.
  */
-import { closeSync, existsSync, fstatSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, fstatSync, renameSync, writeFileSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { MIB } from "#common/protocol/limits.ts";
 
@@ -75,13 +76,9 @@ function lineOf(event: AuditEvent): string {
 
 /** @throws the system's error */
 export function appendAuditLine(path: string, event: AuditEvent & { readonly suppressed?: number }): number {
-  const fd = openOwned(path, "a");
-  try {
-    writeFileSync(fd, `${lineOf(event)}\n`);
-    return fstatSync(fd).size;
-  } finally {
-    closeSync(fd);
-  }
+  using file = closing(openOwned(path, "a"));
+  writeFileSync(file.fd, `${lineOf(event)}\n`);
+  return fstatSync(file.fd).size;
 }
 
 /** Peers of different kinds never share a rate limit. `identity` is null if a peer could have any number of them, or of addresses. */

@@ -1,7 +1,7 @@
 /** Changes a file in the data directory atomically and under a lock, whether or not a node is running. */
 
-import { closeSync } from "node:fs";
 import { pollUntil } from "#common/async/poll.ts";
+import { closing } from "#common/closing.ts";
 import { replaceChecked } from "#common/config/checked-file.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
@@ -20,12 +20,8 @@ export function changeFile(path: string, change: () => string): Promise<void> {
 
 /** Runs `work` under the file's lock. @throws as changeFile */
 export async function withFileLock(path: string, work: () => void): Promise<void> {
-  const lock = openOwned(`${path}.lock`, "a");
-  try {
-    if (!(await pollUntil(() => tryLock(lock), { everyMs: LOCK_POLL_MS, timeoutMs: LOCK_TIMEOUT_MS })))
-      throw new Error(`${path}: locked by another command; try again`);
-    work();
-  } finally {
-    closeSync(lock);
-  }
+  using lock = closing(openOwned(`${path}.lock`, "a"));
+  if (!(await pollUntil(() => tryLock(lock.fd), { everyMs: LOCK_POLL_MS, timeoutMs: LOCK_TIMEOUT_MS })))
+    throw new Error(`${path}: locked by another command; try again`);
+  work();
 }

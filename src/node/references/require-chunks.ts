@@ -1,3 +1,4 @@
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 
@@ -11,7 +12,7 @@ export async function requireChunks(
 ): Promise<{ id: Uint8Array; bytes: number }[]> {
   const found = [];
   for (const id of ids) {
-    if ((found.length + 1) % STEP_CHUNKS === 0) await new Promise((resolve) => setImmediate(resolve));
+    if ((found.length + 1) % STEP_CHUNKS === 0) await nextTurn();
     const stored = chunks.storedBytes(id);
     const bytes = stored instanceof Promise ? await stored : stored;
     if (bytes === null) throw missingChunk(id);

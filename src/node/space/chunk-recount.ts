@@ -7,6 +7,7 @@
  *             and skips an unchanged shard in which the last recount found nothing to compare.
  */
 
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { discard } from "#common/discard.ts";
@@ -140,7 +141,7 @@ export class ChunkRecount {
       this.#parts.stop.throwIfAborted();
       if ((await shard.chunkSums()).isSized) return [];
       const ids = await shard.searchUnsized();
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextTurn();
       if (ids.length > 0) return ids;
     }
   }
@@ -217,7 +218,7 @@ export class ChunkRecount {
         doubtful.clear();
       }
       after = rows[STEP_ROWS - 1]?.id;
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextTurn();
     }
     return isSelfContained;
   }

@@ -3,6 +3,7 @@
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  * It opens only the namespaces whose snapshots keep something, and those that may share a chunk with them.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { EngineShard, HistoryUsage, Shard } from "#node/metadata/engine.ts";
@@ -103,6 +104,6 @@ async function removeReferenced(
   for (const id of ids) {
     const name = chunkName(id);
     if (names.has(name) && except?.has(name) !== true && (await shard.holdsChunk(id, 0))) names.delete(name);
-    if (++looked % STEP_CHUNKS === 0) await new Promise((resolve) => setImmediate(resolve));
+    if (++looked % STEP_CHUNKS === 0) await nextTurn();
   }
 }

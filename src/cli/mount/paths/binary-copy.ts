@@ -3,6 +3,7 @@
  * page by page for as long as it runs, so any instruction could wait for that filesystem.
  */
 import { closeSync, openSync, readSync, writeFileSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { ownCommand, type Program } from "#common/process/lifecycle/own-command.ts";
@@ -52,12 +53,8 @@ function copyToMemory(binary: string): string {
 }
 
 function copyOwnBinary(target: number): void {
-  const source = openSync("/proc/self/exe", "r");
-  try {
-    const buffer = Buffer.alloc(MIB);
-    for (let bytes = readSync(source, buffer); bytes > 0; bytes = readSync(source, buffer))
-      writeFileSync(target, buffer.subarray(0, bytes));
-  } finally {
-    closeSync(source);
-  }
+  using source = closing(openSync("/proc/self/exe", "r"));
+  const buffer = Buffer.alloc(MIB);
+  for (let bytes = readSync(source.fd, buffer); bytes > 0; bytes = readSync(source.fd, buffer))
+    writeFileSync(target, buffer.subarray(0, bytes));
 }

@@ -17,6 +17,7 @@ import { tmpdir } from "node:os";
 import { ConfigError } from "#common/config/config-error.ts";
 import { findCredentials } from "#common/config/credentials-path.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
+import { orDefault } from "#common/or-default.ts";
 import { type Launch, openLog } from "#common/process/lifecycle/background-process.ts";
 import { mountEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { servingEnvironment } from "#common/process/lifecycle/own-command.ts";
@@ -86,11 +87,7 @@ function refusablePaths(config: Settings, places: PathPlaces, isForeground: bool
 }
 
 function isFile(path: string): boolean {
-  try {
-    return statSync(path).isFile();
-  } catch {
-    return false;
-  }
+  return orDefault(false, () => statSync(path).isFile());
 }
 
 /** Finds the tenant's default file here, so that the mount process never searches the home directory. */

@@ -4,6 +4,7 @@
  * it stops the network. The table's format is private to util-linux, so its commands make the changes.
  */
 import { existsSync } from "node:fs";
+import { orDefault } from "#common/or-default.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { MOUNT_TYPE } from "./mountpoint.ts";
 
@@ -17,13 +18,12 @@ function isWanted(): boolean {
 }
 
 function succeeds(...command: string[]): boolean {
-  try {
-    // The caller's variables may lead into the mount.
-    return Bun.spawnSync(command, { cwd: "/", env: { PATH: "/usr/bin:/bin" }, stdio: ["ignore", "ignore", "ignore"] }).success;
-  } catch {
-    // A container may lack util-linux, and then needs no entry.
-    return false;
-  }
+  // The caller's variables may lead into the mount.
+  // A container may lack util-linux, and then needs no entry.
+  return orDefault(
+    false,
+    () => Bun.spawnSync(command, { cwd: "/", env: { PATH: "/usr/bin:/bin" }, stdio: ["ignore", "ignore", "ignore"] }).success,
+  );
 }
 
 /** Replaces any earlier entry, such as that of a mount that was killed. */

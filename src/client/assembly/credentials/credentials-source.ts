@@ -3,6 +3,7 @@ import { stat } from "node:fs/promises";
 import { identityOf, readPrivateFile, type TenantIdentity } from "#client/crypto/credentials.ts";
 import { findCredentials } from "#common/config/credentials-path.ts";
 import type { ClientConfig } from "#common/config/mount-config.ts";
+import { orDefault } from "#common/or-default.ts";
 import { COMMAND_OUTPUT, runCredentialsCommand } from "./credentials-command.ts";
 
 export interface CredentialsSource {
@@ -42,9 +43,5 @@ function commandSource(command: string): CredentialsSource {
 export function sourceOf({ credentialsCommand, credentialsPath, tenant, ignoresRenewals }: ClientConfig): CredentialsSource | null {
   if (ignoresRenewals === true) return null;
   if (credentialsCommand !== null) return commandSource(credentialsCommand);
-  try {
-    return fileSource(credentialsPath ?? findCredentials(tenant ?? ""));
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => fileSource(credentialsPath ?? findCredentials(tenant ?? "")));
 }

@@ -2,6 +2,7 @@
  * The keys of a namespace's chunks from tenant epochs, in records of that namespace. Such a key derives from the tenant's data key, which a
  * grant lacks. admin/prepare-grant.ts and late-chunk-keys.ts store them, and a grant's client fetches them.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { type ChunkRef, chunkHeader } from "#client/crypto/chunk-seal.ts";
 import { GenerationCache } from "#client/crypto/generation-cache.ts";
 import { IntegrityError } from "#client/crypto/integrity-error.ts";
@@ -118,7 +119,7 @@ export class ChunkKeyReader {
     let lookup = this.#lookups.get(ns);
     if (lookup === undefined || lookup.keys.length === GET_KEYS_MAX) {
       const keys: Uint8Array[] = [];
-      const records = new Promise((resolve) => setImmediate(resolve)).then(async () => {
+      const records = nextTurn().then(async () => {
         if (this.#lookups.get(ns)?.keys === keys) this.#lookups.delete(ns);
         return (await this.#node.call("get", { ns, keys })).response.records;
       });

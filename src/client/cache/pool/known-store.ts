@@ -2,9 +2,9 @@
  * The last seen state of the node's store, in the pool's `store.json`. A mount that adopts the pool uses it to detect a rollback or a
  * different store.
  */
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
+import { readJsonOrNull } from "#common/or-default.ts";
 import { saveLatest } from "./save-latest.ts";
 
 const STORE_FILE = "store.json";
@@ -28,9 +28,5 @@ export function storeKnownStore(poolPath: string, known: KnownStoreFile): Promis
 
 /** The saved state of the store, or null if the file is missing or invalid. */
 export function readKnownStore(poolPath: string): KnownStoreFile | null {
-  try {
-    return knownStoreSchema.parse(JSON.parse(readFileSync(join(poolPath, STORE_FILE), "utf8")));
-  } catch {
-    return null;
-  }
+  return readJsonOrNull(join(poolPath, STORE_FILE), knownStoreSchema);
 }

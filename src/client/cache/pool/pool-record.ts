@@ -2,6 +2,7 @@
 import { readFileSync, readSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
+import { orDefault } from "#common/or-default.ts";
 
 /** The file whose flock keeps the pool alive. Its content is only informational. */
 export const LOCK_FILE = "pool.lock";
@@ -24,12 +25,9 @@ export type PoolRecord = z.infer<typeof poolRecordSchema>;
 
 /** Returns null if the record is missing or invalid. @param file the path of pool.lock, or a descriptor of it */
 export function readPoolRecord(file: string | number): PoolRecord | null {
-  try {
-    const text = typeof file === "number" ? readAtStart(file) : readFileSync(file, "utf8");
-    return poolRecordSchema.parse(JSON.parse(text));
-  } catch {
-    return null;
-  }
+  return orDefault(null, () =>
+    poolRecordSchema.parse(JSON.parse(typeof file === "number" ? readAtStart(file) : readFileSync(file, "utf8"))),
+  );
 }
 
 export function writePoolRecord(fd: number, record: PoolRecord): void {

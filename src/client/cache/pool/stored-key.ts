@@ -2,7 +2,6 @@
  * A pool's key in the only form that leaves its process: wrapped (RFC 3394) in a key that derives from the record keys of all the pool's
  * namespaces. Any credentials for those namespaces can derive it, but only with the tenant's wrapped data keys, which a node hands out.
  */
-import { readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { aeskw } from "@noble/ciphers/aes.js";
@@ -13,6 +12,7 @@ import { hkdf32 } from "#client/crypto/hmac.ts";
 import type { KeyRing } from "#client/crypto/key-ring.ts";
 import { secretCopy, wrapKey } from "#client/crypto/key-wrap.ts";
 import { codeOf } from "#common/code-of.ts";
+import { readJsonOrNull } from "#common/or-default.ts";
 import { POOL_KEY_FILE } from "./pool-key.ts";
 
 /** The placeholder for the namespace of a pool that may hold any. No namespace has this name, so no grant has its key. */
@@ -65,11 +65,7 @@ export function reachesAll(grant: SealedGrant | undefined, namespaces: readonly 
 
 /** The pool's wrapped key, or null if the file is missing or invalid. */
 export function readStoredKey(poolPath: string): StoredKey | null {
-  try {
-    return storedKeySchema.parse(JSON.parse(readFileSync(join(poolPath, POOL_KEY_FILE), "utf8")));
-  } catch {
-    return null;
-  }
+  return readJsonOrNull(join(poolPath, POOL_KEY_FILE), storedKeySchema);
 }
 
 /** Like readStoredKey, off the request loop. @throws a system error other than ENOENT, which says nothing about the key */

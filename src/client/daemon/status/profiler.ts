@@ -2,6 +2,8 @@
 import { readFileSync } from "node:fs";
 import type { ProfileRow } from "#client/control/mount-view.ts";
 import type { RequestWatch, WatchedRequest } from "#client/fuse/loop/request-watch.ts";
+import { orDefault } from "#common/or-default.ts";
+import { procStatus } from "#common/process/system/proc-files.ts";
 
 /** Limit on distinct processes and files. Requests of further ones count only by operation. */
 const KEYS_MAX = 16_384;
@@ -64,20 +66,12 @@ function add<K, S extends Sum>(sums: Map<K, S>, key: K, request: WatchedRequest,
 
 /** The process of a thread. FUSE requests carry thread ids. */
 export function processOf(thread: number): number {
-  if (thread === 0) return 0;
-  try {
-    return Number(/^Tgid:\t(\d+)$/m.exec(readFileSync(`/proc/${thread}/status`, "latin1"))?.[1] ?? thread);
-  } catch {
-    return thread; // ended, or in another pid namespace
-  }
+  // A thread that has ended, or is in another pid namespace, stands for itself.
+  return thread === 0 ? 0 : Number(procStatus(thread)?.("Tgid")[0] ?? thread);
 }
 
 /** The command name, without arguments. */
 export function commandOf(pid: number): string | null {
   if (pid === 0) return "(kernel or other pid namespace)";
-  try {
-    return readFileSync(`/proc/${pid}/comm`, "utf8").trimEnd();
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => readFileSync(`/proc/${pid}/comm`, "utf8").trimEnd());
 }

@@ -397,11 +397,7 @@ function layPiece(
 ): void {
   let { offset } = piece;
   for (const { region, start, end } of regionSpans(piece.position, piece.length)) {
-    let map = changed.get(region);
-    if (map === undefined) {
-      map = target.content.storedRegion(region).clone();
-      changed.set(region, map);
-    }
+    const map = changed.getOrInsertComputed(region, () => target.content.storedRegion(region).clone());
     if (piece.source?.kind === "chunk") map.set(start, end, piece.source, offset);
     else map.clear(start, end);
     offset += end - start;

@@ -3,6 +3,7 @@
  * connection is lost, or the node rolls back.
  */
 
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { withTimeout } from "#common/async/timeout.ts";
 import { discard } from "#common/discard.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
@@ -67,7 +68,7 @@ export class LeaseRecall {
     const isOverdue = !this.#cache.leasesHold();
     if (isOverdue) this.overdue++;
     // Let the responses that arrived before the recall be processed first, because they are older.
-    await new Promise((resolve) => setImmediate(resolve));
+    await nextTurn();
     if (isOverdue) this.overdue--;
     const waits: Promise<void>[] = [];
     for (const number of numbers) {

@@ -163,12 +163,7 @@ export class PastNamespace {
   }
 
   #of(number: number): FileEvent[] {
-    let events = this.#files.get(number);
-    if (events === undefined) {
-      events = [];
-      this.#files.set(number, events);
-    }
-    return events;
+    return this.#files.getOrInsertComputed(number, () => []);
   }
 
   #affects(effect: BufferedEffect | null, isDone: () => boolean): void {
@@ -176,12 +171,17 @@ export class PastNamespace {
   }
 
   #batch(version: number, position: number): PastBatch {
-    let batch = this.batches.get(version);
-    if (batch === undefined) {
-      batch = { version, position, changes: [], origins: [], chunks: [], id: null, rebase: null, isDurable: false, outcome: "unknown" };
-      this.batches.set(version, batch);
-    }
-    return batch;
+    return this.batches.getOrInsertComputed(version, () => ({
+      version,
+      position,
+      changes: [],
+      origins: [],
+      chunks: [],
+      id: null,
+      rebase: null,
+      isDurable: false,
+      outcome: "unknown",
+    }));
   }
 
   /** The FUSE ids of executed requests, with or without a reply. All outcomes must be known. */

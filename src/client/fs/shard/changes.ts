@@ -180,22 +180,12 @@ export class BufferedChange {
   }
 
   #inode(number: number): BufferedInode {
-    let inode = this.#inodes.get(number);
-    if (inode === undefined) {
-      inode = { records: new Map(), gone: NONE, bumps: [] };
-      this.#inodes.set(number, inode);
-    }
-    return inode;
+    return this.#inodes.getOrInsertComputed(number, () => ({ records: new Map(), gone: NONE, bumps: [] }));
   }
 
   #record(key: Uint8Array, { records } = this.#inode(inodeOfKey(key))): BufferedRecord {
     const name = nameOf(key);
-    let record = records.get(name);
-    if (record === undefined) {
-      record = { key, check: null, action: null, formerLink: 0 };
-      records.set(name, record);
-    }
-    return record;
+    return records.getOrInsertComputed(name, () => ({ key, check: null, action: null, formerLink: 0 }));
   }
 
   #setAction(record: BufferedRecord, action: BufferedRecord["action"]): void {

@@ -4,6 +4,7 @@
  */
 import { CFunction, type Pointer, ptr } from "bun:ffi";
 import { readlinkSync } from "node:fs";
+import { orDefault } from "#common/or-default.ts";
 import { FUSE_NOTIFY_STORE, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
 /** Words that both threads use during a batch. */
@@ -58,11 +59,7 @@ function writeWithoutLastByte(at: number, length: number): void {
 }
 
 function ownTask(): string | null {
-  try {
-    return `/proc/${readlinkSync("/proc/thread-self")}`;
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => readlinkSync("/proc/thread-self"));
 }
 
 function handle(request: NotifierRequest): NotifierResponse {

@@ -6,6 +6,7 @@
  * attributes and another node id. The kernel then sends the rename, and the node decides. The placeholder is never cached under a name. If the
  * call was no rename after all, its next request fails with ESTALE, and the kernel looks the name up again.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { FsError, isStale } from "#client/fs/posix/errno.ts";
 import { type Attr, type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
@@ -41,7 +42,7 @@ export function placeholderFor(
 
 async function unlessHardLink(context: OperationContext, pid: number, attr: Attr, other: LastEntry): Promise<Placeholder | null> {
   // A recall that has arrived takes effect only then (fs/inodes/lease-recall.ts).
-  await new Promise((resolve) => setImmediate(resolve));
+  await nextTurn();
   if (context.vfs.holdsName?.(other.directory, other.name, attr.ino) !== false) return null;
   const hasLinks = attr.nlink > 1 && (attr.mode & FileType.MASK) !== FileType.DIRECTORY;
   const placeholder = await decide(context, pid, attr, true);

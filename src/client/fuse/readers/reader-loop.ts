@@ -4,6 +4,7 @@ import { constants } from "node:os";
 import { touchPages } from "#client/fs/journal/landing.ts";
 import { Errno } from "#client/fs/posix/errno.ts";
 import { type Attr, IMMUTABLE_OPEN, type Name, OpenFlag, type ReadResult } from "#client/fs/posix/vfs.ts";
+import { orDefault } from "#common/or-default.ts";
 import { EAGAIN, ECONNABORTED, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
 import { ExclusiveWait } from "#ffi/libc/epoll.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
@@ -177,12 +178,8 @@ export class ReaderLoop implements Disposable {
   #usePool<T>(work: () => T | null): T | null {
     this.#slot.offer(this.#requestStart);
     this.#ciphers++;
-    try {
-      return work();
-    } catch {
-      // The main thread meets the same fault, records it, and turns to the node.
-      return null;
-    }
+    // After a fault, the main thread meets it too, records it, and turns to the node.
+    return orDefault(null, work);
   }
 
   /** Call it before the reply, so that an application finds its own requests in the statistics. */

@@ -4,7 +4,9 @@ import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 import { readdir, realpath, stat, statfs } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { withTimeout } from "#common/async/timeout.ts";
+import { orDefault } from "#common/or-default.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
+import { procStatus } from "#common/process/system/proc-files.ts";
 import { MNT_DETACH } from "#ffi/libc/constants.ts";
 import { umount2 } from "#ffi/libc/libc.ts";
 import { MountError } from "./mount-error.ts";
@@ -62,20 +64,12 @@ function checkPrivileges(allowOther: boolean): void {
 
 /** CAP_SYS_ADMIN is bit 21 of the effective capabilities (capabilities(7)). Without /proc, the mount attempt decides. */
 function mayMount(): boolean {
-  try {
-    const effective = /^CapEff:\s*([0-9a-f]+)$/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];
-    return effective === undefined || (BigInt(`0x${effective}`) & (1n << 21n)) !== 0n;
-  } catch {
-    return true;
-  }
+  const effective = procStatus("self")?.("CapEff")[0];
+  return effective === undefined || (BigInt(`0x${effective}`) & (1n << 21n)) !== 0n;
 }
 
 function userAllowOther(): boolean {
-  try {
-    return /^\s*user_allow_other\s*$/m.test(readFileSync("/etc/fuse.conf", "utf8"));
-  } catch {
-    return false;
-  }
+  return orDefault(false, () => /^\s*user_allow_other\s*$/m.test(readFileSync("/etc/fuse.conf", "utf8")));
 }
 
 /** Detaches mounts whose server was killed: every call on them fails with ENOTCONN. */

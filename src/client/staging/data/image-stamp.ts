@@ -4,6 +4,7 @@
  * because no system call sets the change time. A disk that corrupts data silently does not.
  */
 import { type BigIntStats, lstatSync } from "node:fs";
+import { orDefault } from "#common/or-default.ts";
 
 export function stampOf({ ino, size, ctimeNs }: BigIntStats): string {
   return `${ino} ${size} ${ctimeNs}`;
@@ -11,9 +12,5 @@ export function stampOf({ ino, size, ctimeNs }: BigIntStats): string {
 
 /** The stamp of the image at a path, or null if the file is missing, or its disk fails. */
 export function stampAt(path: string): string | null {
-  try {
-    return stampOf(lstatSync(path, { bigint: true }));
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => stampOf(lstatSync(path, { bigint: true })));
 }

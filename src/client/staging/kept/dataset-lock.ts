@@ -8,6 +8,7 @@ import { type FileHandle, open } from "node:fs/promises";
 import { setTimeout as sleep } from "node:timers/promises";
 import { z } from "zod";
 import { type CacheDirectory, isStill } from "#client/cache/pool/cache-directory.ts";
+import { orDefault } from "#common/or-default.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import type { StageProgress } from "../reports.ts";
 
@@ -113,9 +114,5 @@ async function awaitLock(file: FileHandle, path: string, options: LockOptions): 
 }
 
 function parsedProgress(text: string): StageProgress | null {
-  try {
-    return progressSchema.parse(JSON.parse(text));
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => progressSchema.parse(JSON.parse(text)));
 }

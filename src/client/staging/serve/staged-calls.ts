@@ -6,6 +6,7 @@
  * list an ancestor: an application would take the part for the whole.
  */
 
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
@@ -210,7 +211,7 @@ export class StagedCalls implements AnyCalls {
     const directory = view.find(dir);
     if (directory !== undefined) {
       // Yield between pages, so that decrypting a large directory does not block other requests.
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextTurn();
       const { manifest } = directory;
       const { entries, more } = manifest.records.list(dir, after, limit, RESPONSE_TARGET_BYTES);
       const filled = request.inodes ? await this.#fill(view, entries, request) : { entries, cut: false };

@@ -10,6 +10,7 @@ import { LibcError } from "#ffi/libc/errors.ts";
 import { pidfdClose, pidfdOpen, pidfdSendSignal } from "#ffi/libc/pidfd.ts";
 import { Kernel } from "../system/kernel-features.ts";
 import { type MountEntry, ownerOfMount } from "../system/mountinfo.ts";
+import { procStatus } from "../system/proc-files.ts";
 import { HIDDEN, isRunning, startTicksOf } from "../system/start-ticks.ts";
 import { type RuntimeEntry, runtimeEntrySchema } from "./runtime-file.ts";
 
@@ -22,11 +23,8 @@ const UNFILED = "the mount's runtime file no longer names it";
 
 /** The real user id of a process. null: it has exited, or is not visible. */
 function userOf(pid: number): number | null {
-  try {
-    return Number(/^Uid:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "latin1"))?.[1] ?? Number.NaN);
-  } catch {
-    return null;
-  }
+  const field = procStatus(pid);
+  return field && Number(field("Uid")[0]);
 }
 
 /** The name of a process's executable, null if it cannot be read, or ENDED. A replaced binary shows as "... (deleted)". */

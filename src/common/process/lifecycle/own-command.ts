@@ -1,6 +1,7 @@
 /** The command and environment with which kiseki starts itself again. */
 
-import { closeSync, openSync, readSync } from "node:fs";
+import { openSync, readSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { HAS_JIT } from "#common/version.ts";
 
 /** The binary, or bun and the script when run from source. After an update this is the new binary. */
@@ -55,12 +56,8 @@ const CPUINFO_HEAD_BYTES = 128;
 function isAmd(): boolean {
   const head = Buffer.alloc(CPUINFO_HEAD_BYTES);
   try {
-    const fd = openSync("/proc/cpuinfo", "r");
-    try {
-      readSync(fd, head);
-    } finally {
-      closeSync(fd);
-    }
+    using file = closing(openSync("/proc/cpuinfo", "r"));
+    readSync(file.fd, head);
   } catch {
     // Hidden, as by systemd's ProcSubset=pid: glibc's own choice stays.
   }

@@ -1,23 +1,14 @@
 /** The CPUs and the memory that this process may use: the machine's, within the limits of its cgroup and all groups above (cgroups(7)). */
-import { readFileSync } from "node:fs";
 import { availableParallelism, totalmem } from "node:os";
 import { dirname, join, relative } from "node:path";
 import { minOf } from "#common/arrays.ts";
 import { type MountEntry, parseMountinfo } from "./mountinfo.ts";
+import { kernelText } from "./proc-files.ts";
 
 export interface MachineSize {
   /** The number of usable CPUs. A quota can make it a fraction. */
   readonly cpus: number;
   readonly memoryBytes: number;
-}
-
-/** The file's text, or "" if the file is missing or hidden. */
-function textOf(path: string): string {
-  try {
-    return readFileSync(path, "latin1");
-  } catch {
-    return "";
-  }
 }
 
 /** The directories of the process's group and its ancestors, in version 2 and in the controller's tree of version 1. */
@@ -44,15 +35,15 @@ function least(limits: readonly number[]): number {
 
 /** The cgroup's limits, with Infinity where there is no limit. `proc`: the process's directory in /proc. */
 export function controlGroupLimits(proc = "/proc/self"): MachineSize {
-  const memberships = textOf(join(proc, "cgroup"));
-  const mounts = parseMountinfo(textOf(join(proc, "mountinfo")));
+  const memberships = kernelText(join(proc, "cgroup"));
+  const mounts = parseMountinfo(kernelText(join(proc, "mountinfo")));
   const cpus = groupsOf("cpu", memberships, mounts).map((group) => {
-    const read = (name: string): string => textOf(join(group, name));
+    const read = (name: string): string => kernelText(join(group, name));
     const [quota, period] = (read("cpu.max") || `${read("cpu.cfs_quota_us")} ${read("cpu.cfs_period_us")}`).split(" ");
     return Number(quota) / Number(period);
   });
   const memory = groupsOf("memory", memberships, mounts).flatMap((group) =>
-    ["memory.max", "memory.high", "memory.limit_in_bytes"].map((name) => Number(textOf(join(group, name)))),
+    ["memory.max", "memory.high", "memory.limit_in_bytes"].map((name) => Number(kernelText(join(group, name)))),
   );
   return { cpus: least(cpus), memoryBytes: least(memory) };
 }

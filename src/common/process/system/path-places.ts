@@ -4,6 +4,7 @@
  */
 import { readlinkSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
+import { orDefault } from "#common/or-default.ts";
 import { type MountEntry, mountAt, mountOf, readMounts } from "./mountinfo.ts";
 
 /** Where a path leads. "inside": the path passes through the mount. "remote": it passes through another network or FUSE filesystem. */
@@ -71,9 +72,5 @@ function copiesOf(mountpoint: string, mounts: readonly MountEntry[]): string[] {
 
 /** The link's target, or null if the path is missing, inaccessible or no symbolic link. */
 function linkTarget(path: string): string | null {
-  try {
-    return readlinkSync(path);
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => readlinkSync(path));
 }

@@ -1,6 +1,6 @@
 /** The signals of a thread that waits for a reply, from /proc. The kernel's INTERRUPT does not name the signal, and comes once for each request. */
-import { readFileSync } from "node:fs";
 import { constants } from "node:os";
+import { procStat } from "./proc-files.ts";
 import { threadStatus } from "./thread-status.ts";
 
 /**
@@ -32,8 +32,6 @@ const INCIDENTAL = maskOf(
 );
 /** This bit in the flags of /proc/PID/stat says that the thread is exiting because of a signal. */
 const PF_SIGNALED = 0x400;
-/** The position of the flags among the fields that follow the command's name. */
-const STAT_FLAGS_FIELD = 6;
 
 /** The strongest signal that is pending and not blocked. */
 export function pendingSignal(pid: number): PendingSignal {
@@ -50,10 +48,5 @@ export function pendingSignal(pid: number): PendingSignal {
 
 /** A killed process closes its files after it has taken the signal, so no INTERRUPT comes for those requests. */
 export function isBeingKilled(pid: number): boolean {
-  try {
-    const stat = readFileSync(`/proc/${pid}/stat`, "latin1");
-    return (Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[STAT_FLAGS_FIELD]) & PF_SIGNALED) !== 0;
-  } catch {
-    return false;
-  }
+  return ((procStat(pid)?.flags ?? 0) & PF_SIGNALED) !== 0;
 }

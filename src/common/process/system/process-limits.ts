@@ -1,5 +1,5 @@
 /** This process's resource limits (getrlimit(2)), and the words that name one as the cause of a failure. */
-import { readFileSync } from "node:fs";
+import { kernelText } from "./proc-files.ts";
 
 const KIB = 1_024;
 /** `ulimit -v` for a mount with the default options, on a machine of any size: 8 GiB. */
@@ -11,25 +11,16 @@ export const TASKS = 512;
 const NO_TASK = /Failed to (spawn|start) .*thread|(fork\(\)|posix_spawnp?) failed: (errno 11\b|Resource temp)|EAGAIN.*posix_spawn/;
 const NO_MEMORY = /Out of memory|ENOMEM|Cannot allocate memory|failed: errno 12\b|address space/i;
 
-/** The file's text, or "" without /proc. */
-function textOf(path: string): string {
-  try {
-    return readFileSync(path, "latin1");
-  } catch {
-    return "";
-  }
-}
-
 /** A line of /proc/self/limits. Infinity: unlimited, or unknown. */
 export function limitOf(line: string): { soft: number; hard: number } {
-  const found = new RegExp(`^${line}\\s+(\\S+)\\s+(\\S+)`, "m").exec(textOf("/proc/self/limits"));
+  const found = new RegExp(`^${line}\\s+(\\S+)\\s+(\\S+)`, "m").exec(kernelText("/proc/self/limits"));
   const number = (text = "unlimited"): number => (text === "unlimited" ? Number.POSITIVE_INFINITY : Number(text));
   return { soft: number(found?.[1]), hard: number(found?.[2]) };
 }
 
 /** Whether the kernel counts reserved address space against the machine's memory. */
 export function hasStrictOvercommit(): boolean {
-  return textOf("/proc/sys/vm/overcommit_memory").trim() === "2";
+  return kernelText("/proc/sys/vm/overcommit_memory").trim() === "2";
 }
 
 /** The limits on virtual memory that are below `kib`, as in "ulimit -v is 1048576". */

@@ -1,28 +1,16 @@
 /** A process's start time, which detects pid reuse, and how far the process has exited. */
-import { readFileSync } from "node:fs";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { pidfdClose, pidfdHasExited, pidfdOpen } from "#ffi/libc/pidfd.ts";
+import { procStat } from "./proc-files.ts";
 
 /** The start time of a process that runs but is not in /proc. hidepid hides a user's own non-dumpable processes, as kiseki's are. */
 export const HIDDEN = "";
 
-/** Indexes of proc_pid_stat(5)'s fields, counted from the state. */
-const STATE_AT = 0;
-const THREADS_AT = 17;
-const START_TICKS_AT = 19;
-
 /** A process's state from /proc, or null if there is no such process. */
 function statOf(pid: number): { isZombie: boolean; threads: number; startTicks: string | null } | null {
-  try {
-    // Read the main thread's entry, which has the same value: qemu-user fakes a process's own /proc/PID/stat.
-    const stat = readFileSync(`/proc/${pid}/task/${pid}/stat`, "latin1");
-    // The second field is the command's name in parentheses, and may itself hold any character.
-    const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-    const isZombie = fields[STATE_AT] === "Z" || fields[STATE_AT] === "X";
-    return { isZombie, threads: Number(fields[THREADS_AT]), startTicks: fields[START_TICKS_AT] ?? null };
-  } catch {
-    return null;
-  }
+  // Read the main thread's entry, which has the same value: qemu-user fakes a process's own /proc/PID/stat.
+  const stat = procStat(`${pid}/task/${pid}`);
+  return stat && { ...stat, isZombie: stat.state === "Z" || stat.state === "X" };
 }
 
 /** Whether this user has a process with this pid, judged without /proc. */

@@ -3,6 +3,7 @@
  * "overflow" id. A rootless container has its own /run and /tmp. After `unshare -Ur`, those of the machine's root are still in place.
  */
 import { accessSync, constants, readFileSync, statSync } from "node:fs";
+import { orDefault } from "#common/or-default.ts";
 
 /** The initial namespace maps all ids, in one range. */
 const ALL_IDS = 2 ** 32 - 1;
@@ -11,12 +12,8 @@ const OVERFLOW_UID = 65_534;
 
 /** The numbers in each line of a file, or null if there is no such file, as on a kernel without user namespaces. */
 function numbersIn(path: string): number[][] | null {
-  try {
-    const lines = readFileSync(path, "latin1").trim().split("\n");
-    return lines.map((line) => line.trim().split(/\s+/).map(Number));
-  } catch {
-    return null;
-  }
+  const lines = orDefault(null, () => readFileSync(path, "latin1").trim().split("\n"));
+  return lines?.map((line) => line.trim().split(/\s+/).map(Number)) ?? null;
 }
 
 export function isInUserNamespace(): boolean {

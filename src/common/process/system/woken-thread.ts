@@ -1,6 +1,8 @@
 /** Tells whether a thread that was woken has had a CPU since. Neither file that this reads can block on the thread. */
 import { readFileSync } from "node:fs";
 import { pollUntil } from "#common/async/poll.ts";
+import { orDefault } from "#common/or-default.ts";
+import { procStatus } from "./proc-files.ts";
 
 /** CPU time in which a thread surely finishes the kernel's work on a reply. The largest, a listing, takes less than this. */
 const ENOUGH_CPU_NS = 500_000;
@@ -8,19 +10,11 @@ const POLL_MS = 1;
 
 /** Whether a thread runs or waits for a CPU. false: it sleeps again, has exited, or is hidden from this process. */
 export function isRunnable(pid: number): boolean {
-  try {
-    return readFileSync(`/proc/${pid}/status`, "latin1").includes("\nState:\tR");
-  } catch {
-    return false;
-  }
+  return procStatus(pid)?.("State")[0] === "R";
 }
 
 function cpuNsIfRunnable(pid: number): number | null {
-  try {
-    return isRunnable(pid) ? Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, "latin1"), 10) : null;
-  } catch {
-    return null;
-  }
+  return orDefault(null, () => (isRunnable(pid) ? Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, "latin1"), 10) : null));
 }
 
 /** Resolves when the thread has run, or after `timeoutMs`. null: there is nothing to wait for. */

@@ -8,6 +8,7 @@
  */
 import { isIP } from "node:net";
 import { minOf } from "#common/arrays.ts";
+import { orDefault } from "#common/or-default.ts";
 import { type FabricOptions, NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
 import { type FabricProvider, libfabricNames } from "#common/protocol/fabric/providers.ts";
 import type { FabricDevice, FabricEndpoint, InitiatorEndpoint, TargetEndpoint } from "#ffi/fabric-endpoint.ts";
@@ -72,12 +73,10 @@ export class FabricLibraries {
   /** The largest completion queue that every local RDMA device can create. null: unknown. */
   #largestCompletionQueue(): number | null {
     const devices = rdmaPorts(null).map(({ device }) => device);
-    try {
-      return devices.length === 0 ? null : minOf(devices.map((device) => this.#openIbverbs().completionQueueMax(device)));
-    } catch {
-      // Then libfabric can't use the devices either, and reports that itself.
-      return null;
-    }
+    // After a failure, libfabric can't use the devices either, and reports that itself.
+    return orDefault(null, () =>
+      devices.length === 0 ? null : minOf(devices.map((device) => this.#openIbverbs().completionQueueMax(device))),
+    );
   }
 
   /**

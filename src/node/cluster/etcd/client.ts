@@ -431,6 +431,10 @@ export class EtcdClient {
     );
   }
 
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
   close(): void {
     this.#closed = true;
     this.#connection?.close();

@@ -34,12 +34,10 @@ export class Placement {
 
   /** The tenant's replicas, whether they are live or not. */
   replicasOf(tenant: string): string[] {
-    let replicas = this.#replicas.get(tenant);
-    if (replicas === undefined) {
+    const replicas = this.#replicas.getOrInsertComputed(tenant, () => {
       const members = [...this.#state.below(Key.member.below())].map(([node]) => node);
-      replicas = replicasAmong(this.#state, tenant, members, this.#replicaCount);
-      this.#replicas.set(tenant, replicas);
-    }
+      return replicasAmong(this.#state, tenant, members, this.#replicaCount);
+    });
     return [...replicas];
   }
 

@@ -5,6 +5,7 @@
  * count of 0; the node turns this into a plain deletion when no other mount can have the file open. It turns a plain deletion (the last close of the
  * deleting mount, the end of its session, a late batch, an older release) into an orphan record when another mount can.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
 import type { Check, Delta, Put } from "#common/protocol/messages.ts";
@@ -178,7 +179,7 @@ export class UnlinkedFiles {
   async #run(): Promise<void> {
     this.#isRunning = true;
     // The caller may be inside a transaction of the shard.
-    await new Promise((resolve) => setImmediate(resolve));
+    await nextTurn();
     while (this.#candidates.size > 0) {
       const inos = this.#candidates.values().take(FILES_AT_ONCE).toArray();
       for (const ino of inos) this.#candidates.delete(ino);

@@ -3,6 +3,7 @@
  * The pages have checksums too, but those cannot show corruption that is older than they are, or that an operator has accepted.
  */
 import type { Database } from "bun:sqlite";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
@@ -79,7 +80,7 @@ export async function corruptionOfCopy(path: string): Promise<string | NodeError
     using db = connectToShard(path, false);
     for (let step = scrubRows(db, FIRST_ROWS); ; step = scrubRows(db, step.next)) {
       if (step.corrupt.length > 0 || step.next === null) return step.corrupt[0] ?? null;
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextTurn();
     }
   } catch (error) {
     const failure = toNodeError(error);
