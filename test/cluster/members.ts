@@ -7,6 +7,7 @@ import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 import { type ClusterHost, ClusterMember } from "#node/cluster/cluster-member.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { migrateCluster } from "#node/migrations/cluster.ts";
 import { modelUrl, useModel } from "../simulator/cluster/etcd/in-process.ts";
 import { EtcdModel } from "../simulator/cluster/etcd/model.ts";
 import type { EtcdVersion } from "../simulator/cluster/etcd/versions.ts";
@@ -78,7 +79,7 @@ export class Members implements AsyncDisposable {
       const grants = { revoked: new RevokedList(directory, true), records: new GrantRecords(directory) };
       const isReached = (): boolean => this.unreachable?.has(node) === false;
       const host = { ...idleHost, startOwning, hasMounts: isReached, haveMountsFollowed: isReached };
-      const member = new ClusterMember({ file, node, directory, logger, ...grants }, database, host);
+      const member = new ClusterMember({ file, node, directory, logger, ...grants, migrate: migrateCluster }, database, host);
       this.#databases.push(database);
       this.#members.set(node, member);
       await this.#complete(member.start({ ca: "", cert: "", key: "" }, `${node}:1`, () => []));

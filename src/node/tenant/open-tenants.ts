@@ -9,7 +9,6 @@ import { DeletionNotices } from "#node/chunks/fence/deletion-notices.ts";
 import { ChunkDisk } from "#node/chunks/local/chunk-disk.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
-import { upgradeShards } from "#node/datadir/upgrade-shards.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { Tenant, type TenantSettings } from "./tenant.ts";
@@ -52,7 +51,7 @@ async function requireChunks(directory: DataDirectory, engine: SqliteEngine, ten
     });
 }
 
-/** Opens every tenant of a single node, except shredded ones. */
+/** Opens every tenant of a single node, except shredded ones. Call upgradeShards first. */
 export async function openTenants(
   directory: DataDirectory,
   engine: SqliteEngine,
@@ -61,7 +60,7 @@ export async function openTenants(
   settingsOf?: (tenant: string) => TenantSettings,
 ): Promise<Map<string, Tenant>> {
   const tenants = new Map<string, Tenant>();
-  const unmigrated = await upgradeShards(engine, database);
+  const unmigrated = new Set(database.unmigratedTenants);
   for (const name of directory.tenantNames()) {
     if (database.isShredded(name)) continue;
     // An interrupted first contact created only the directory: treat the tenant as new.

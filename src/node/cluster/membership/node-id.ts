@@ -18,6 +18,11 @@ const LEASE_PERIODS = 2;
 /** The margin for the election of etcd's leader, and for etcd's check of expired leases. */
 const EXPIRY_MARGIN_MS = 3_000;
 
+/** How to wait for the end of a dead process's lease. */
+export function deadLeasePolling(leaseSeconds: number): { everyMs: number; timeoutMs: number } {
+  return { everyMs: POLL_MS, timeoutMs: LEASE_PERIODS * leaseSeconds * 1_000 + EXPIRY_MARGIN_MS };
+}
+
 export class NodeIdTaken extends Error {
   override readonly name = "NodeIdTaken";
 
@@ -76,7 +81,7 @@ export class NodeId {
   /** Waits for the lease of a process that may be dead. Changes nothing. @throws NodeIdTaken, GrpcError */
   async untilFree(tls: TlsIdentity): Promise<void> {
     const { node, leaseSeconds } = this.#options;
-    const deadlineMs = performance.now() + LEASE_PERIODS * leaseSeconds * 1_000 + EXPIRY_MARGIN_MS;
+    const deadlineMs = performance.now() + deadLeasePolling(leaseSeconds).timeoutMs;
     for (let isFirst = true; ; isFirst = false) {
       const { live, isOther } = await this.#read();
       if (live === null || !isOther) return;

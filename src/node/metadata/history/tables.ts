@@ -10,7 +10,7 @@
  */
 import type { Database, Statement } from "bun:sqlite";
 import type { StoredSnapshot } from "../engine.ts";
-import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION, type KeyedRecordRow, type RecordRow } from "../tables/database.ts";
+import type { KeyedRecordRow, RecordRow } from "../tables/database.ts";
 import { addRetainedCounts, deadBytesOf, hasRetainedCounts, prepareRetainedStatements, type RetainedStatements } from "./retained-bytes.ts";
 
 const SCHEMA = `
@@ -77,11 +77,10 @@ export function hasHistoryTables(db: Database): boolean {
   return hasTable(db, "history");
 }
 
-/** Call it in a transaction. Releases without snapshots refuse the shard from then on. */
+/** Call it in a transaction. */
 export function createHistoryTables(db: Database): void {
   db.run(SCHEMA);
   addHistorySizes(db);
-  db.run(`PRAGMA user_version=${HISTORY_SCHEMA_VERSION}`);
 }
 
 /** A release before 0.5.0 has created the tables. */
@@ -105,10 +104,9 @@ export function readSnapshots(db: Database): StoredSnapshot[] {
   return snapshots.all().map((snapshot) => ({ ...snapshot, holds: byId.get(snapshot.id)?.map(({ tag }) => tag) ?? [] }));
 }
 
-/** Call it in a transaction. Releases without holds refuse the shard from then on. */
+/** Call it in a transaction. */
 export function storeHold(db: Database, id: number, tag: string, isHeld: boolean): void {
   db.run(HOLDS_SCHEMA);
-  db.run(`PRAGMA user_version=${HOLDS_SCHEMA_VERSION}`);
   db.run(isHeld ? "INSERT OR IGNORE INTO holds VALUES(?, ?)" : "DELETE FROM holds WHERE id = ? AND tag = ?", [id, tag]);
 }
 

@@ -1,6 +1,6 @@
 /**
- * The revocations and grants in the metadata backup. A few are files of the site object, as 0.3.0 restores them. More than that are split
- * into parts by the first digits of their serial numbers. A part keeps its name, so that one write replaces it and none becomes garbage.
+ * The revocations and grants in the metadata backup, split into parts by the first digits of their serial numbers.
+ * A part keeps its name, so that one write replaces it and none becomes garbage.
  */
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -9,12 +9,9 @@ import { decodeText } from "#common/config/syntax/text-file.ts";
 import { GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
 import { parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
 import { appendRevoked, REVOKED_FILE, type RevokedList } from "#common/pki/revoked.ts";
-import { grantName, grantPath, grantText, parseGrant } from "#common/pki/stored-grant.ts";
-import { MIB } from "#common/protocol/limits.ts";
+import { grantName, grantText, parseGrant } from "#common/pki/stored-grant.ts";
 import type { MetadataObjects, Site } from "./metadata-objects.ts";
 
-/** The site is one object, no larger than a chunk. This leaves space for its other files. */
-const INLINE_MAX_BYTES = 2 * MIB;
 /** Serial numbers begin with 40 to 7f, which gives 64 parts of each kind. */
 const PART_DIGITS = 2;
 const REVOKED_PART = "revoked-";
@@ -28,8 +25,6 @@ export interface GrantSources {
   readonly loaded: Promise<void>;
 }
 
-type SiteShare = Pick<Site, "files" | "parts">;
-
 export class SiteGrants {
   readonly #sources: GrantSources;
   /** The result of the last write, and the state of the sources before it. */
@@ -39,32 +34,19 @@ export class SiteGrants {
     this.#sources = sources;
   }
 
-  /** Writes the parts that differ from `before`. @returns their share of the site object @throws the errors of `put` */
-  async write(before: Site["parts"], put: (part: string, text: string) => Promise<void>): Promise<SiteShare> {
+  /** Writes the parts that differ from `before`. @returns the digests of all parts @throws the errors of `put` */
+  async write(before: Site["parts"], put: (part: string, text: string) => Promise<void>): Promise<Site["parts"]> {
     const { revoked, records } = this.#sources;
     revoked.refresh();
-    const files = this.#asFiles();
-    if (files !== null) return { files, parts: {} };
     const changes = revoked.changes + records.changes;
-    if (this.#written?.changes === changes && Bun.deepEquals(this.#written.parts, before)) return { files: [], parts: before };
+    if (this.#written?.changes === changes && Bun.deepEquals(this.#written.parts, before)) return before;
     const parts: Site["parts"] = {};
     for (const [part, text] of this.#parts()) {
       parts[part] = Bun.SHA256.hash(text, "base64");
       await (parts[part] === before[part] ? nextTurn() : put(part, text));
     }
     this.#written = { changes, parts };
-    return { files: [], parts };
-  }
-
-  /** The revocations and grants as files, or null if they are too many. */
-  #asFiles(): Site["files"] | null {
-    const { revoked, records } = this.#sources;
-    if (records.hasDatabase) return null;
-    const texts = records.all().map(({ tenant, record }) => [grantPath(tenant, record.serial), grantText(record)] as const);
-    const files = [[REVOKED_FILE, textOfLines([...revoked.lines.values()].sort())] as const, ...texts]
-      .filter(([, text]) => text !== "")
-      .map(([path, text]): [string, string] => [PKI + path, Buffer.from(text).toBase64()]);
-    return files.reduce((bytes, [path, content]) => bytes + path.length + content.length, 0) > INLINE_MAX_BYTES ? null : files;
+    return parts;
   }
 
   /** The parts' lines are sorted, so that all nodes of a cluster write the same. */
@@ -72,7 +54,6 @@ export class SiteGrants {
     const { revoked, records } = this.#sources;
     for (const [digits, entries] of Map.groupBy(revoked.lines, ([name]) => name.slice(0, PART_DIGITS)))
       yield [REVOKED_PART + digits, textOfLines(entries.map(([, line]) => line).sort())];
-    records.migrate();
     let [digits, text] = ["", ""];
     for (const { tenant, record } of records.all()) {
       if (text !== "" && !record.serial.startsWith(digits)) {
@@ -86,7 +67,7 @@ export class SiteGrants {
   }
 }
 
-/** The caller raises the data format afterwards. @throws Error, one line; the errors of the store and the system */
+/** Releases up to 0.10.0 have stored a few revocations and grants as files of the site object. @throws Error, one line; the errors of the store and the system */
 export async function restoreGrants(objects: MetadataObjects, site: Site, pki: string): Promise<void> {
   using records = new GrantRecords(pki);
   const files = site.files.filter(([path]) => path.startsWith(PKI));
