@@ -5,7 +5,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { grantName, grantPath } from "#common/pki/stored-grant.ts";
+import { grantName } from "#common/pki/stored-grant.ts";
 import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { readCatalog } from "#node/cluster/witness/catalog.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -156,9 +156,7 @@ test("a recovery from the metadata backup keeps grants on every node, and the re
   const etcd = etcdOf(cluster);
   await etcd.txn(
     [],
-    [kept, revoked]
-      .flatMap((serial) => [`file/pki/${grantPath("t", serial)}`, `~grants/${grantName("t", serial)}`])
-      .map((key) => ({ remove: prefixOf(cluster) + key })),
+    [kept, revoked].map((serial) => ({ remove: `${prefixOf(cluster)}~grants/${grantName("t", serial)}` })),
   );
   etcd.close();
 

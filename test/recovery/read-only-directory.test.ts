@@ -14,10 +14,6 @@ let revoked: string;
 beforeAll(async () => {
   node = await TestNode.start();
   const credentials = await node.credentials("t");
-  await node.stop();
-  // A node creates this file for more than 1,000 grants.
-  writeFileSync(join(node.dataDir, "pki/grants.db"), "");
-  await node.restart();
   const grant = (label: string) => {
     const options = ["--namespace", "default", "--expires", "9h", "--label", label, "--out", join(tempDirectory("grant-"), "grant.json")];
     return runOk(KISEKI, ["tenant", "grant", "t", "--data-dir", node.dataDir, "--credentials", credentials, ...options]);

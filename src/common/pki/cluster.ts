@@ -8,7 +8,7 @@
  *     node.crt  node.key   this host's node
  *     tenants/<name>.json  { version, tenant, serial, created, expires }, any `earlier` certificates and issuers, and the time it was `shredded`
  *     revoked              see revoked.ts
- *     grants/  grants.db   see grant-records.ts
+ *     grants.db            see grant-records.ts
  *
  * `kiseki tenant create` needs only this directory, not a running node.
  */

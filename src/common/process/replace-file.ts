@@ -53,13 +53,13 @@ interface ReplaceOptions {
 }
 
 /** Returns whether it replaced the file. */
-export function replaceFileSync(path: string, text: string, options: ReplaceOptions = {}): boolean {
+export function replaceFileSync(path: string, content: string | Uint8Array, options: ReplaceOptions = {}): boolean {
   const { mode = PRIVATE_MODE, temporary = `${path}.new`, isTransient = false, onlyIf } = options;
   rmSync(temporary, { force: true });
   try {
     const fd = mode === "owned" ? openOwned(temporary, "wx") : openSync(temporary, "wx", mode);
     try {
-      writeFileSync(fd, text);
+      writeFileSync(fd, content);
       if (!isTransient) fsyncSync(fd);
     } finally {
       closeSync(fd);
