@@ -289,8 +289,10 @@ export class Application {
   command(directory: string, command: UserCommand): Promise<string> {
     const send = async (): Promise<string> => {
       const { ino } = await this.#resolve(directory);
-      const access = { takeProof: () => false, descriptorsOf: async () => [{ readOnlyParts: [] }] };
-      const response = await this.#request((vfs, caller) => this.mount.commands.get(vfs)?.(caller, ino, JSON.stringify(command), access));
+      const request = JSON.stringify({ ...command, proves: true });
+      const response = await this.#request((vfs, caller) =>
+        this.mount.commands.get(vfs)?.(caller, ino, request, { takeProof: () => true }),
+      );
       const { result, error } = JSON.parse(response ?? "{}");
       if (error !== undefined) throw new Error(error);
       return JSON.stringify(result);

@@ -2,7 +2,7 @@
 
 import { failureOf } from "#client/assembly/error-messages.ts";
 import type { WipeReport } from "#client/control/control.ts";
-import type { ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { pause } from "#common/async/pause.ts";
 import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
 import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
@@ -19,7 +19,7 @@ import { statsTable } from "./table.ts";
 const WATCH_DEFAULT = "2";
 
 /** An unresponsive mount is reported, and the others are still shown. @throws CommandError if no mount responds */
-async function statsOf(entries: readonly RuntimeEntry[]): Promise<ReportedStats[]> {
+async function statsOf(entries: readonly RuntimeEntry[]): Promise<CacheStats[]> {
   const asked = await Promise.allSettled(entries.map((entry) => askMount(entry, (client) => client.stats())));
   const responses = asked.filter((result) => result.status === "fulfilled").map(({ value }) => value);
   for (const [i, result] of asked.entries()) {
@@ -35,7 +35,7 @@ async function statsOf(entries: readonly RuntimeEntry[]): Promise<ReportedStats[
 /** @throws CommandError */
 export async function cacheStats(mountpoint: string | undefined, options: CacheStatsOptions): Promise<void> {
   const intervalMs = options.watch === undefined ? null : parseInterval("--watch", options.watch === true ? WATCH_DEFAULT : options.watch);
-  const show = (all: readonly ReportedStats[]): void => {
+  const show = (all: readonly CacheStats[]): void => {
     const text = options.json === true ? all.map((stats) => JSON.stringify(stats)).join("\n") : all.map(statsTable).join("\n\n");
     process.stdout.write(`${text}\n`);
   };

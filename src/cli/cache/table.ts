@@ -1,12 +1,12 @@
 /** Formats the cache statistics of one mount as a table. */
 
-import type { CacheStats, ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { latencyQuantile } from "#common/metrics/latency-histogram.ts";
 import { printable } from "#common/process/printable.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { counted, humanBytes, humanCount, humanSeconds, humanShare } from "../shared/output/quantities.ts";
 
-function tiers({ reads, l1, l2, latency }: ReportedStats): string[] {
+function tiers({ reads, l1, l2, latency }: CacheStats): string[] {
   const all = reads.l1Hits + reads.l2Hits + reads.misses + reads.bypasses;
   const times = (which: keyof CacheStats["latency"]): Row => {
     const [median, tail] = [latencyQuantile(latency[which], 0.5), latencyQuantile(latency[which], 0.99)];
@@ -91,23 +91,21 @@ function node({ lostSince, refusal, lies }: CacheStats["node"]): string[] {
   ];
 }
 
-export function statsTable(stats: ReportedStats): string {
+export function statsTable(stats: CacheStats): string {
   const { mountpoint, tenant, mode, pid, pool } = stats;
   return [
     `${printable(mountpoint ?? "staging daemon")}  tenant ${tenant}, mode ${mode}, process ${pid}, since ${stats.startedAt}`,
-    `pool      ${pool === null ? "none" : `${pool.id}  ${printable(pool.path)}  ${pool.encrypted === true ? "encrypted" : "not encrypted"}`}`,
+    `pool      ${pool === null ? "none" : `${pool.id}  ${printable(pool.path)}  ${pool.encrypted ? "encrypted" : "not encrypted"}`}`,
     ...tiers(stats),
     ...disk(stats.l2, mode),
     `wipes     ${counts(stats.wipes)}`,
-    ...(stats.transport === undefined ? [] : [transport(stats.transport)]),
-    ...(stats.exclusive == null
+    transport(stats.transport),
+    ...(stats.exclusive === null
       ? []
       : [
           `alone on  ${counted(stats.exclusive.held, "inode")}; ${humanCount(stats.exclusive.recalled)} recalled, ${humanCount(stats.exclusive.refused)} refused; ${humanCount(stats.exclusive.unsent)} changes not sent yet, ${humanCount(stats.exclusive.lost)} lost`,
         ]),
-    ...(stats.node === undefined
-      ? ["node      unknown: this mount runs an older release that does not report its connection"]
-      : node(stats.node)),
+    ...node(stats.node),
     ...policy(stats.policy),
     ...datasets(stats.datasets),
   ].join("\n");

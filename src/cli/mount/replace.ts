@@ -70,7 +70,7 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
   // The new process always adopts the mount's current pool.
   const inherited = before.filter(({ name }) => name !== "cache_pool_id");
   const { given, kernelFlags } = parseMountWords(start.words, start.sloppy);
-  // A mount from before 0.6.0 cannot have this option, and its default would replace the mount's pool.
+  // The mount may have started before the site set this option.
   const configured = configuredOption("cache_encryption");
   const config = resolveMountConfig(
     mountpoint,
@@ -118,7 +118,10 @@ function processToReplace(mountpoint: string): { control: string; pid: number } 
 
 async function settingsOf(mountpoint: string, control: string): Promise<MountSettings> {
   try {
-    return await new ControlClient(control).settings();
+    const client = new ControlClient(control);
+    // The statistics have the version, so this refuses a process that is too old.
+    await client.stats();
+    return await client.settings();
   } catch (error) {
     if (error instanceof ControlUnreachable) {
       throw new CommandError(ExitStatus.failure, `${mountpoint}: the mount process does not respond; see kiseki umount --help`, {

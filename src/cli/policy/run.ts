@@ -136,13 +136,9 @@ export async function showEffectiveCommand(options: ShowEffectiveOptions): Promi
       return await client.call("policyGet", { namespaces, workload }, { timeoutMs: POLICY_TIMEOUT_MS });
     } catch (error) {
       if (!(error instanceof TransportError && error.kind === "timeout")) throw error;
-      throw new CommandError(
-        ExitStatus.unreachable,
-        "the storage node did not send its policy; check whether it runs an older version of kiseki",
-        {
-          cause: error,
-        },
-      );
+      throw new CommandError(ExitStatus.unreachable, "the storage node did not send its policy in time; see its log", {
+        cause: error,
+      });
     }
   });
   print(response.policy, null, options.json);

@@ -1,6 +1,6 @@
 /** Stages into the pool of a running process, and shows the progress. */
 import { ControlUnreachable } from "#client/control/client.ts";
-import type { ReportedProgress } from "#client/control/control.ts";
+import { ProcessTooOld, type ReportedProgress } from "#client/control/control.ts";
 import type { ReportedDataset } from "#client/control/stats.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
@@ -30,7 +30,7 @@ export interface StageIntoOptions {
   readonly stop: AbortSignal;
   /** --verify. */
   readonly verify?: boolean;
-  /** See StageOptions. A process of 0.10.0 refuses it with ControlUnsupported. */
+  /** See StageOptions. A process of 0.10.0 refuses it with ProcessTooOld. */
   readonly warms?: boolean;
 }
 
@@ -67,11 +67,7 @@ export async function stageInto(
         warnOfUnstagedLinks(path, reached?.unstagedLinks);
         if (event.dataset.keptPool !== undefined && event.dataset.state === "incomplete") warnOfCorruptKept(path);
         if (!verify || event.verified === true) return event.dataset;
-        const remedy = "upgrade it with kiseki mount --replace, and repeat the command";
-        throw new CommandError(
-          ExitStatus.failure,
-          `${path}: is staged, but an earlier release has the pool and cannot verify it; ${remedy}`,
-        );
+        throw new CommandError(ExitStatus.failure, `${path}: is staged, but not verified: ${new ProcessTooOld().message}`);
       } else {
         throw new CommandError(event.error.exitStatus as ExitStatus, event.error.message);
       }

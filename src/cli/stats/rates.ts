@@ -1,12 +1,12 @@
 /** Computes per-second rates from two samples of a mount's counters. */
 import type { MountActivity } from "#client/control/mount-view.ts";
-import type { ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 
 export interface Sample {
   readonly atMs: number;
   readonly activity: MountActivity;
-  readonly cache: ReportedStats;
+  readonly cache: CacheStats;
 }
 
 export interface Rates {
@@ -67,6 +67,6 @@ export function ratesBetween(before: Sample, after: Sample): Rates {
     nodeSeconds: average(nodeBefore, node),
     hitShare: blocks === 0 ? null : rate(hits) / blocks,
     diskReadBytes: rate(({ cache }) => cache.reads.l2Hits) * BLOCK_BYTES,
-    transferBytes: rate(({ cache }) => (cache.transport?.fabricBytes ?? 0) + (cache.transport?.tlsBytes ?? 0)),
+    transferBytes: rate(({ cache }) => cache.transport.fabricBytes + cache.transport.tlsBytes),
   };
 }

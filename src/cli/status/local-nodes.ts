@@ -1,9 +1,11 @@
 /** Finds the storage nodes on this machine in /proc, and queries the control sockets in their data directories. */
 
 import { existsSync, readdirSync, readFileSync, readlinkSync, statSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { resolve } from "node:path";
 import { expandHome } from "#common/config/syntax/accounts.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
+import { isAtLeast } from "#common/process/system/kernel-features.ts";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { Membership } from "#node/monitoring/node-view.ts";
@@ -12,19 +14,18 @@ import type { ServerStatus } from "#node/monitoring/server-view.ts";
 /** A node responds within milliseconds, unless its disk hangs. */
 const RESPONSE_TIMEOUT_MS = 5_000;
 
+type NodeReport = ResponseOf<"nodeStatus"> & {
+  readonly address: string;
+  readonly version: string;
+  readonly cluster?: Membership | null;
+  readonly chunkServers?: readonly ServerStatus[];
+};
+
 export interface LocalNode {
   readonly pid: number;
   readonly dataDir: string;
-  /** The node's status. "silent": the node does not respond. "older": its release cannot report a status. */
-  readonly told:
-    | (ResponseOf<"nodeStatus"> & {
-        readonly address: string;
-        readonly version: string;
-        readonly cluster?: Membership | null;
-        readonly chunkServers?: readonly ServerStatus[];
-      })
-    | "silent"
-    | "older";
+  /** The node's status. "silent": the node does not respond. "older": it is older than the release before this one. */
+  readonly told: NodeReport | "silent" | "older";
 }
 
 /** This user's nodes, or all nodes for root. */
@@ -49,9 +50,8 @@ function dataDirOf(pid: string): { pid: number; dataDir: string; seenAt: string 
     // The node may run in another mount namespace.
     const below = `/proc/${pid}/root${dataDir}`;
     const seenAt = existsSync(below) ? below : dataDir;
-    // Skip a node that is starting or verifying. The first release has no control socket, only the file with its address.
-    const isServing = existsSync(new DataDirectory(seenAt).control) || existsSync(join(seenAt, "listen"));
-    return isServing ? { pid: Number(pid), dataDir, seenAt } : null;
+    // Skip a node that is starting or verifying.
+    return existsSync(new DataDirectory(seenAt).control) ? { pid: Number(pid), dataDir, seenAt } : null;
   } catch {
     // The process has exited, or may not be inspected.
     return null;
@@ -59,11 +59,12 @@ function dataDirOf(pid: string): { pid: number; dataDir: string; seenAt: string 
 }
 
 async function ask(dataDir: string): Promise<LocalNode["told"]> {
-  if (!existsSync(new DataDirectory(dataDir).control)) return "older";
   try {
     const signal = AbortSignal.timeout(RESPONSE_TIMEOUT_MS);
     const response = await withSocketPath(new DataDirectory(dataDir).control, (unix) => fetch("http://kiseki/status", { unix, signal }));
-    return response.ok ? ((await response.json()) as LocalNode["told"]) : "older";
+    if (!response.ok) return response.status === 404 ? "older" : "silent";
+    const told = (await response.json()) as NodeReport;
+    return isAtLeast(told.version, OLDEST_RELEASE) ? told : "older";
   } catch {
     return "silent";
   }

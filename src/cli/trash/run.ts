@@ -49,7 +49,7 @@ async function list({ channel, top }: TrashTarget, sinceMs: number, options: Tra
     bytes,
     uid,
     deletedAt: new Date(deletedMs).toISOString(),
-    expiresAt: expiresMs == null ? null : new Date(expiresMs).toISOString(),
+    expiresAt: expiresMs === null ? null : new Date(expiresMs).toISOString(),
   }));
   if (options.json === true) {
     process.stdout.write(entries.map((entry) => `${JSON.stringify(entry)}\n`).join(""));

@@ -6,7 +6,7 @@
 import { dirname } from "node:path";
 import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
 import { ControlClient } from "#client/control/client.ts";
-import type { MountActivity } from "#client/control/mount-view.ts";
+import { ProcessTooOld } from "#client/control/control.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { askToStop } from "#common/process/lifecycle/end-by-force.ts";
@@ -33,17 +33,21 @@ const STOP_TIMEOUT_MS = 60_000;
 const SETTLE_MS = 1_000;
 
 /**
- * The mount's activity, or null if the process has stopped serving or its control socket is out of reach. The process closes the socket
- * before its last flush and the wipe.
+ * The number of open files, or null if the process has stopped serving or its control socket is out of reach. The process closes the socket
+ * before its last flush and the wipe. One that is too old to tell counts as busy.
  */
-async function activityOf({ control }: RuntimeEntry): Promise<MountActivity | null> {
-  return control === null ? null : await new ControlClient(control).activity().catch(() => null);
+async function openFilesOf({ control }: RuntimeEntry): Promise<number | null> {
+  if (control === null) return null;
+  return await new ControlClient(control).activity().then(
+    ({ openFiles }) => openFiles,
+    (error: unknown) => (error instanceof ProcessTooOld ? Number.POSITIVE_INFINITY : null),
+  );
 }
 
 /** The open files of a mount that still serves after its unmount. null: it does not. */
 export async function openFilesElsewhere(entry: RuntimeEntry): Promise<number | null> {
-  const hasEnded = await pollUntil(async () => (await activityOf(entry)) === null, { everyMs: EXIT_POLL_MS, timeoutMs: SETTLE_MS });
-  return hasEnded ? null : ((await activityOf(entry))?.openFiles ?? null);
+  const hasEnded = await pollUntil(async () => (await openFilesOf(entry)) === null, { everyMs: EXIT_POLL_MS, timeoutMs: SETTLE_MS });
+  return hasEnded ? null : await openFilesOf(entry);
 }
 
 /**
@@ -56,7 +60,7 @@ export async function disconnect({ entry, path }: FoundMount, mount: MountEntry 
     new CommandError(ExitStatus.failure, `${entry.mountpoint}: unmounted, but process ${entry.pid} was not ended: ${why}`);
   const spared = askToStop(entry, path, mount);
   if (spared !== null) throw failure(spared);
-  if ((await untilExited(entry, STOP_TIMEOUT_MS, async () => ((await activityOf(entry)) === null ? null : "its last users"))) !== null)
+  if ((await untilExited(entry, STOP_TIMEOUT_MS, async () => ((await openFilesOf(entry)) === null ? null : "its last users"))) !== null)
     throw failure("it ignores stop signals while its kiseki run lives");
 }
 
@@ -65,7 +69,7 @@ export function untilEnded(entry: RuntimeEntry, device: string | null): Promise<
   return untilExited(entry, HELD_TIMEOUT_MS, async () => {
     const holder = device === null ? null : holderOfMount(device);
     // /proc does not show a namespace that only a bind mount keeps, nor one of a hidden process or of another pid namespace.
-    return holder ?? ((await activityOf(entry)) === null ? null : "an unknown holder");
+    return holder ?? ((await openFilesOf(entry)) === null ? null : "an unknown holder");
   });
 }
 

@@ -1,6 +1,6 @@
 /** Implements `kiseki warmup`: fetches each path into the pool of its own mount. It never hides other mounts' changes, as staging does. */
 
-import { ControlUnsupported } from "#client/control/control.ts";
+import { ProcessTooOld } from "#client/control/control.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
@@ -39,7 +39,8 @@ async function warmUp(place: MountedPath): Promise<Totals> {
   try {
     return await stageInto(await poolOfMount(mountpoint), datasetPath(place), { timeoutMs: null, stop: untilStopped(), warms });
   } catch (error) {
-    if (!(error instanceof ControlUnsupported)) throw error;
+    // A mount of 0.10.0 lacks the request.
+    if (!(error instanceof ProcessTooOld)) throw error;
   } finally {
     // A signal must end a synchronous read at once, but listeners would only run after it.
     for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.removeAllListeners(signal);

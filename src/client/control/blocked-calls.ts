@@ -22,10 +22,9 @@ const blockedCallSchema = z.object({
 });
 export type BlockedCall = z.infer<typeof blockedCallSchema>;
 
-/** Mounts before 0.8.0 report neither field. */
 export const blockedCallsSchema = z.object({
   /** The waiting calls, with the longest waits first. */
-  waitingCalls: z.array(blockedCallSchema).optional(),
-  omittedCalls: z.number().optional(),
+  waitingCalls: z.array(blockedCallSchema),
+  omittedCalls: z.number(),
 });
 export type BlockedCalls = z.infer<typeof blockedCallsSchema>;

@@ -1,9 +1,10 @@
-/** Tests the client against a fake control socket of a later release. */
+/** Tests the client against a fake control socket of another release. */
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ControlClient } from "./client.ts";
+import { ProcessTooOld } from "./control.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "control-client-"));
 const socket = join(directory, "control.sock");
@@ -25,6 +26,27 @@ const stats = {
   l2: null,
   datasets: [dataset],
   wipes: {},
+  node: {
+    lies: 0,
+    connected: true,
+    lostSince: null,
+    refusal: null,
+    credentialsExpire: "",
+    credentialsState: "valid",
+    renewalFailure: null,
+  },
+  exclusive: null,
+  transport: {
+    fabric: null,
+    openPaths: 0,
+    fabricTransfers: 0,
+    fabricBytes: 0,
+    tlsTransfers: 0,
+    tlsBytes: 0,
+    fallbacks: 0,
+    otherNodes: 0,
+    detours: 0,
+  },
   l3: { bytes: 5 },
 };
 const events = [
@@ -36,6 +58,8 @@ const server = Bun.serve({
   routes: {
     "/stats": () => Response.json(stats),
     "/stage": () => new Response(events.map((event) => `${JSON.stringify(event)}\n`).join("")),
+    "/activity": () => Response.json({ version: "0.9.0" }),
+    "/report": () => Response.json({ error: { code: "not_found", message: "no such request" } }, { status: 404 }),
     "/quota": () => Response.json({ tenant: "t", bytes: "unlimited" }),
     "/wipe": () => Response.json({ error: { code: "throttled", message: "try again in a minute" } }, { status: 429 }),
   },
@@ -53,6 +77,12 @@ test("unknown sections and values of the statistics are passed on", async () => 
 
 test("unknown events of staging are skipped", async () => {
   expect(await Array.fromAsync(client.stage({ path: "/set" }, new AbortController().signal))).toEqual([{ type: "done", dataset }]);
+});
+
+test("a process that is too old is told from one that is absent, and the error names the release to install", async () => {
+  await expect(client.activity()).rejects.toBeInstanceOf(ProcessTooOld);
+  await expect(client.activity()).rejects.toThrow(/runs kiseki 0\.9\.0, which is too old; install 0\.10\.0/);
+  await expect(client.report()).rejects.toBeInstanceOf(ProcessTooOld);
 });
 
 test("an unknown error code keeps its message", async () => {

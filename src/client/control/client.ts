@@ -2,12 +2,14 @@
 import { z } from "zod";
 import type { Yielded } from "#client/cache/disk/space-sharing.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
+import { isAtLeast } from "#common/process/system/kernel-features.ts";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import {
   ControlError,
-  ControlUnsupported,
   type MountSettings,
   mountSettingsSchema,
   type PoolStatus,
+  ProcessTooOld,
   poolStatusSchema,
   type ReleaseReport,
   releaseReportSchema,
@@ -30,7 +32,7 @@ import {
   type Quota,
   quotaSchema,
 } from "./mount-view.ts";
-import { type ReportedStats, reportedStatsSchema } from "./stats.ts";
+import { type CacheStats, cacheStatsSchema } from "./stats.ts";
 
 /** The process responds within milliseconds unless it hangs. */
 const RESPONSE_TIMEOUT_MS = 10_000;
@@ -43,15 +45,8 @@ const YIELD_TIMEOUT_MS = 5_000;
 
 const errorSchema = z.object({ error: z.object({ code: z.string(), message: z.string() }) });
 
-/** Routes that some release lacks, for the message "cannot ...". */
-const ABILITIES: Readonly<Record<string, string>> = {
-  "/activity": "report its requests",
-  "/profile": "be profiled",
-  "/file": "describe a file",
-  "/quota": "report quotas",
-  "/settings": "hand the mount over",
-  "/succession": "hand the mount over",
-};
+/** The statistics and the activity of every release have this field. */
+const versionSchema = z.object({ version: z.string() });
 
 const KNOWN_STAGE_EVENTS: ReadonlySet<unknown> = new Set(stageEventSchema.options.map(({ shape }) => shape.type.value));
 
@@ -79,8 +74,8 @@ export class ControlClient {
     this.#path = path;
   }
 
-  async stats(): Promise<ReportedStats> {
-    return await this.#read(reportedStatsSchema, this.#get("/stats"));
+  async stats(): Promise<CacheStats> {
+    return await this.#read(cacheStatsSchema.loose(), this.#get("/stats"));
   }
 
   async metrics(): Promise<string> {
@@ -156,7 +151,10 @@ export class ControlClient {
   }
 
   async #read<S extends z.ZodType>(schema: S, response: Promise<Response>): Promise<z.output<S>> {
-    return understood(schema, await (await response).json());
+    const body: unknown = await (await response).json();
+    const version = versionSchema.safeParse(body).data?.version;
+    if (version !== undefined && !isAtLeast(version, OLDEST_RELEASE)) throw new ProcessTooOld(version);
+    return understood(schema, body);
   }
 
   async *#parts(body: ReadableStream<Uint8Array>, signal: AbortSignal): AsyncGenerator<Uint8Array> {
@@ -195,8 +193,7 @@ export class ControlClient {
     const parsed = errorSchema.safeParse(await response.json().catch(() => null));
     if (!parsed.success) throw new Error(`${this.#path}: unexpected HTTP status ${response.status}`);
     const { code, message } = parsed.data.error;
-    const [route = path] = path.split("?");
-    if (code === "not_found" && message === UNKNOWN_ROUTE) throw new ControlUnsupported(ABILITIES[route] ?? `handle ${route}`);
+    if (code === "not_found" && message === UNKNOWN_ROUTE) throw new ProcessTooOld();
     if (code === "bad_request" || code === "not_found" || code === "conflict" || code === "unavailable")
       throw new ControlError(code, message);
     throw new Error(message);

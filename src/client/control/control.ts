@@ -23,6 +23,7 @@
 import { z } from "zod";
 import type { Yielded } from "#client/cache/disk/space-sharing.ts";
 import type { StagedDataset, StageProgress, UnstagedLink } from "#client/staging/reports.ts";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
 import { openEnum } from "./open-enum.ts";
@@ -66,16 +67,16 @@ export const stageProgressSchema = z.object({
   walked: z.boolean(),
   waiting: z.boolean().optional(),
 });
-/** A StageProgress, as a process of any release reports it. */
+/** A StageProgress, as another process reports it. */
 export type ReportedProgress = z.infer<typeof stageProgressSchema>;
 
 export const stageEventSchema = z.discriminatedUnion("type", [
   z.object({ type: z.literal("progress"), progress: stageProgressSchema }),
-  /** `verified` confirms the request's `verify`, which a release before 0.9.0 ignores. */
+  /** `verified` confirms the request's `verify`. */
   z.object({ type: z.literal("done"), dataset: stagedDatasetSchema, verified: z.literal(true).optional() }),
   z.object({
     type: z.literal("failed"),
-    /** `reason`: the code of a StagingError, from release 0.4.0 on. */
+    /** `reason`: the code of a StagingError. */
     error: z.object({ code: z.string(), reason: z.string().optional(), message: z.string(), exitStatus: z.number() }),
   }),
 ]);
@@ -88,7 +89,7 @@ export const poolStatusSchema = z.object({
   mountpoint: z.string().nullable(),
   /** The name of the snapshot that the process stages from. Absent: the live tree. */
   snapshot: z.string().optional(),
-  /** The namespace option of a staging daemon, from release 0.6.0 on. */
+  /** The namespace option of a staging daemon. */
   namespaces: z.array(z.string()).readonly().or(z.literal("all")).optional(),
   datasets: z.array(stagedDatasetSchema),
 });
@@ -116,11 +117,11 @@ export class ControlError extends Error {
   }
 }
 
-/** The process is of a release that lacks the request. */
-export class ControlUnsupported extends ControlError {
-  /** `ability` completes "cannot ...". */
-  constructor(ability: string) {
-    super("not_found", `its process is of an older release that cannot ${ability}: unmount it and mount it again with this release`);
+/** The process is older than the release before this one, or lacks the request. It still runs, and may have unflushed data. */
+export class ProcessTooOld extends ControlError {
+  constructor(version?: string) {
+    const release = version === undefined ? "an older release" : `kiseki ${version}`;
+    super("not_found", `its process runs ${release}, which is too old; install ${OLDEST_RELEASE}, and run kiseki mount --replace`);
   }
 }
 

@@ -21,8 +21,8 @@ const operationSchema = z.object({
   bytes: count,
 });
 
-/** What the mount works without, because it has failed: see common/metrics/fallbacks.ts. A mount before 0.9.0 reports none. */
-export const fallbacksSchema = z.array(z.object({ part: openEnum<FallbackPart>(), message: z.string() })).default([]);
+/** What the mount works without, because it has failed: see common/metrics/fallbacks.ts. */
+export const fallbacksSchema = z.array(z.object({ part: openEnum<FallbackPart>(), message: z.string() }));
 
 export const mountActivitySchema = z.object({
   version: z.string(),
@@ -30,8 +30,8 @@ export const mountActivitySchema = z.object({
   mountpoint: z.string(),
   tenant: z.string(),
   namespaces: z.array(z.string()),
-  /** The namespaces' original names. Absent in releases that cannot rename namespaces. */
-  firstNames: z.array(z.string()).optional(),
+  /** The namespaces' original names. */
+  firstNames: z.array(z.string()),
   startedAt: z.string(),
   /** FUSE requests, by their names in fuse_lowlevel_ops. Hits in the kernel's caches are not counted. */
   fuse: z.record(z.string(), operationSchema),
@@ -39,8 +39,8 @@ export const mountActivitySchema = z.object({
   node: z.object({
     address: z.string().nullable(),
     version: z.string().nullable(),
-    /** The running nodes of a cluster, where `address` is the tenant's owner. None for a single node or an older mount. */
-    members: z.array(z.string()).optional(),
+    /** The running nodes of a cluster, where `address` is the tenant's owner. None for a single node. */
+    members: z.array(z.string()),
     session: z.string(),
     operations: z.record(z.string(), operationSchema),
     waiting: count,
@@ -50,17 +50,15 @@ export const mountActivitySchema = z.object({
   /** The data that applications have written and that is not yet on the node. */
   dirty: z.object({ bytes: count, files: count }),
   /** Acknowledged changes that could not be applied: see client/fs/journal/losses.ts. */
-  losses: z
-    .object({ recovered: count, discarded: count, isUnreported: z.boolean() })
-    .default({ recovered: 0, discarded: 0, isUnreported: false }),
+  losses: z.object({ recovered: count, discarded: count, isUnreported: z.boolean() }),
   /** Why the node does not accept acknowledged changes that the mount still holds; null: it does. */
-  stall: z.string().nullable().default(null),
+  stall: z.string().nullable(),
   fallbacks: fallbacksSchema,
-  /** The number of chunk workers that run. Absent before 0.9.0. */
-  workers: count.optional(),
+  /** The number of chunk workers that run. */
+  workers: count,
   inodes: count,
   /** The number of cached inodes that are under a lease. */
-  leases: count.default(0),
+  leases: count,
   openFiles: count,
 });
 export type MountActivity = z.infer<typeof mountActivitySchema>;
@@ -118,7 +116,7 @@ export const fileInfoSchema = z.object({
 export type FileInfo = z.infer<typeof fileInfoSchema>;
 
 const limitSchema = z.object({ used: count, limit: count.nullable() });
-/** The bytes that deleting all snapshots would free. null: the node is still counting. Absent: the node is older than 0.4.0. */
+/** The bytes that deleting all snapshots would free. null: the node is still counting. */
 const snapshotsSchema = z.object({ bytes: count.nullable() }).optional();
 export const quotaSchema = z.object({
   tenant: z.string(),

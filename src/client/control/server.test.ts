@@ -59,13 +59,13 @@ class Staging implements StagingControl {
 function stats(staging: Staging): CacheStats {
   return collectStats(
     {
-      version: "1",
+      version: "1.0.0",
       pid: process.pid,
       kind: "stage",
       mountpoint: null,
       tenant: "t",
       startedAt: new Date(0).toISOString(),
-      pool: { id: "0".repeat(32), path: directory },
+      pool: { id: "0".repeat(32), path: directory, encrypted: false },
       mode: "pinned",
     },
     {
@@ -93,6 +93,8 @@ function stats(staging: Staging): CacheStats {
         lostSince: "2026-01-01T00:00:00.000Z",
         refusal: null,
         credentialsExpire: "2036-01-01T00:00:00.000Z",
+        credentialsState: "valid",
+        renewalFailure: null,
       }),
       transport: () => ({
         fabric: "net",

@@ -23,7 +23,7 @@ export const stagedDatasetSchema = z.object({
   keptPool: z.string().optional(),
   warmed: z.boolean().optional(),
 });
-/** A StagedDataset, as a process of any release reports it. */
+/** A StagedDataset, as another process reports it. */
 export type ReportedDataset = z.infer<typeof stagedDatasetSchema>;
 
 export const cacheStatsSchema = z.object({
@@ -33,8 +33,8 @@ export const cacheStatsSchema = z.object({
   mountpoint: z.string().nullable(),
   tenant: z.string(),
   startedAt: z.string(),
-  /** The pool of the disk cache. null: nothing is kept on disk (bypass). `encrypted` is absent, and means false, before release 0.6.0. */
-  pool: z.object({ id: z.string(), path: z.string(), encrypted: z.boolean().optional() }).nullable(),
+  /** The pool of the disk cache. null: nothing is kept on disk (bypass). */
+  pool: z.object({ id: z.string(), path: z.string(), encrypted: z.boolean() }).nullable(),
   mode: openEnum<"pinned" | "organic" | "bypass">(),
   /** The effective policy, by the names that `kiseki policy` uses. */
   policy: z.record(z.string(), z.unknown()),
@@ -55,8 +55,8 @@ export const cacheStatsSchema = z.object({
       entries: count,
       /** Inserted blocks of 64 KiB. */
       insertions: count,
-      /** Blocks that are still to be written. Earlier releases do not report them. */
-      queued: count.default(0),
+      /** Blocks that are still to be written. */
+      queued: count,
       /** Blocks that were not inserted, because the disk did not keep up. */
       dropped: count,
       /** Blocks that were not inserted, because the cache was full of pinned or more valuable data. */
@@ -81,15 +81,15 @@ export const cacheStatsSchema = z.object({
     credentialsExpire: z.string(),
     /** Present if the credentials are a grant. */
     isGrant: z.literal(true).optional(),
-    /** See client/assembly/credentials/expiry.ts. Absent before release 0.4.0, like the next field. */
-    credentialsState: z.enum(CREDENTIALS_STATES).optional(),
+    /** See client/assembly/credentials/expiry.ts. */
+    credentialsState: z.enum(CREDENTIALS_STATES),
     /** Why the latest credentials are not in use. null: they are. */
-    renewalFailure: z.string().nullable().optional(),
+    renewalFailure: z.string().nullable(),
     /** Why the client refuses the responding node. null: it does not, or no node responds. */
     refusal: z.string().nullable(),
   }),
   /** Exclusive leases held, recalled and refused, and changed records that are not yet on the node. null: write-behind is off. */
-  exclusive: z.object({ held: count, recalled: count, refused: count, unsent: count, lost: count.default(0) }).nullable(),
+  exclusive: z.object({ held: count, recalled: count, refused: count, unsent: count, lost: count }).nullable(),
   /** Chunk transfers. */
   transport: z.object({
     /** libfabric's name of the fabric; null: TLS alone. */
@@ -109,10 +109,6 @@ export const cacheStatsSchema = z.object({
   }),
 });
 export type CacheStats = z.infer<typeof cacheStatsSchema>;
-
-/** The statistics as a process of any release reports them: the first release has none of these sections, and a later one may have more. */
-export const reportedStatsSchema = cacheStatsSchema.partial({ node: true, exclusive: true, transport: true }).loose();
-export type ReportedStats = z.infer<typeof reportedStatsSchema>;
 
 export type MemoryTierStats = Readonly<CacheStats["l1"]>;
 

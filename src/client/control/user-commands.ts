@@ -34,7 +34,7 @@ const path = z.string().refine((text) => {
 });
 
 const job = z.uuid().optional();
-/** The sender understands `prove`. Absent before release 0.5.0. */
+/** The sender understands `prove`. A mount of 0.10.0 asks for proofs only then. */
 const proves = z.boolean().optional();
 
 export const userCommandSchema = z.discriminatedUnion("command", [
@@ -86,13 +86,13 @@ export const trashListSchema = z.array(
     bytes: z.number(),
     uid: z.number(),
     deletedMs: z.number(),
-    /** The entry's expiry, or null if the entry does not state it. Absent before release 0.4.0. */
-    expiresMs: z.number().nullish(),
+    /** The entry's expiry, or null if the entry does not state it. */
+    expiresMs: z.number().nullable(),
   }),
 );
 export type TrashList = z.infer<typeof trashListSchema>;
 
-/** Whether the command has omitted entries that the user may not see or restore. Absent before release 0.11.0. */
+/** Whether the command has omitted entries that the user may not see or restore. A mount of 0.10.0 omits it. */
 const hasHidden = z.boolean().optional();
 
 export const trashListedSchema = z.union([z.object({ entries: trashListSchema, hasHidden }), trashListSchema]);

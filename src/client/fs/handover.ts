@@ -38,7 +38,7 @@ export interface HandedInode {
   readonly isWriteLost: boolean;
   /** Whether the inode is deleted. null: derive it from the link count. */
   readonly isOrphan: boolean | null;
-  /** The bounds on the kernel's size of the file, in decimal. Absent before release 0.8.0, and after a crash. */
+  /** The bounds on the kernel's size of the file, in decimal. Absent after a crash. */
   readonly kernelSize?: { readonly atLeast: string; readonly atMost: string } | undefined;
   /** Ranges reserved by fallocate(2). */
   readonly reserved: readonly (readonly [start: number, end: number])[];
@@ -50,13 +50,13 @@ export interface HandedFiles {
   readonly inodes: readonly HandedInode[];
   readonly handles: readonly NotedHandle[];
   readonly nextHandle: HandleId;
-  /** The volumes under .kiseki/snapshots. Absent before release 0.3.0. */
+  /** The volumes under .kiseki/snapshots. */
   readonly snapshots?: readonly IndexedSnapshot[] | undefined;
-  /** The indexes whose inode numbers the snapshots show. Absent before release 0.4.0. */
+  /** The indexes whose inode numbers the snapshots show. */
   readonly shownIndexes?: readonly ShownIndex[] | undefined;
-  /** See Vfs. Absent before release 0.3.0. */
+  /** See Vfs. */
   readonly rootIno?: number | undefined;
-  /** The mount's record of lost changes. Absent before release 0.3.0, and after a crash. */
+  /** The mount's record of lost changes. Absent after a crash. */
   readonly losses?: HandedLosses | undefined;
 }
 

@@ -6,6 +6,7 @@
  */
 
 import { constants, openSync, statfsSync } from "node:fs";
+import { ProcessTooOld } from "#client/control/control.ts";
 import { LINEAGE_XATTR, type Lineage, lineageSchema, NO_LINEAGE } from "#client/control/lineage.ts";
 import { isAclName } from "#client/fs/posix/acl.ts";
 import { Errno, FsError } from "#client/fs/posix/errno.ts";
@@ -13,6 +14,7 @@ import { type Name, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { numberOf } from "#client/fs/volume-table.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { KIB, ROOT_INO } from "#common/protocol/limits.ts";
 import { O_CLOEXEC, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { type InodeStatus, O_PATH } from "#ffi/libc/inodes.ts";
@@ -298,14 +300,14 @@ class LocalDirectory extends LocalNode implements Directory {
     return [...this.#position.ancestors, ...(await this.#lineage()).ancestors];
   }
 
-  /** A mount before 0.5.0 does not tell it. The call never blocks this thread, whose client may have to return a lease for it. */
+  /** The call never blocks this thread, whose client may have to return a lease for it. */
   async #lineage(): Promise<Lineage> {
     if (!this.#position.isKiseki) return NO_LINEAGE;
     try {
       return lineageSchema.parse(JSON.parse(Buffer.from(await callInThread("xattrValue", [this.path, LINEAGE_XATTR])).toString()));
     } catch (error) {
-      if (errnoOf(error) === Errno.EOPNOTSUPP) return NO_LINEAGE;
-      throw error;
+      if (errnoOf(error) !== Errno.EOPNOTSUPP) throw error;
+      throw new CommandError(ExitStatus.failure, `cannot check a mount for overlap with the other side: ${new ProcessTooOld().message}`);
     }
   }
 

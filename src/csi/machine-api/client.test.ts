@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { makeCa, makeIdentity } from "#common/pki/testing/pki.ts";
 import { ControllerClient, ControllerError } from "./client.ts";
-import { REQUESTS, UNKNOWN_CALL } from "./messages.ts";
+import { REQUESTS } from "./messages.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-test-client-"));
 const [caFile, tokenFile] = [join(directory, "ca.crt"), join(directory, "token")];
@@ -46,8 +46,4 @@ test("the token goes only to a server with the expected certificate", async () =
     await expect(grant({})).rejects.toMatchObject({ kind: "unavailable" });
   }
   expect(requests).toBe(before);
-});
-
-test("the text for an unknown call is the one that released plugins recognize", () => {
-  expect(UNKNOWN_CALL).toBe("the controller does not know this request; upgrade it");
 });

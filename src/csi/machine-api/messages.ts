@@ -28,8 +28,6 @@ export type MachineRequest<Call extends MachineCall> = z.output<(typeof REQUESTS
 export type MachineEvent = MachineRequest<"event">;
 
 export const CALL_PREFIX = "/v1/";
-/** Plugins recognize an earlier controller by this text. */
-export const UNKNOWN_CALL = "the controller does not know this request; upgrade it";
 
 export interface MachineGrant {
   /** The text of a credentials file. */

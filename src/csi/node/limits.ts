@@ -2,7 +2,7 @@
  * What volumes may take of this machine. Their mounts run in the plugin's container, outside the limits of their pods. An administrator
  * writes a PersistentVolume, but any pod's author an inline volume, so those have limits of their own.
  */
-import type { ReportedDataset, ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats, ReportedDataset } from "#client/control/stats.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
 import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";
@@ -155,7 +155,7 @@ export class Limits {
 }
 
 /** "gone": no process serves the volume, perhaps because it was unmounted during the request. "silent": its process does not respond. */
-async function statsOf({ mountpoint }: VolumeRecord): Promise<ReportedStats | "gone" | "silent"> {
+async function statsOf({ mountpoint }: VolumeRecord): Promise<CacheStats | "gone" | "silent"> {
   const served = servedAt(mountpoint);
   return served === null ? "gone" : await served.control.stats().catch(() => (servedAt(mountpoint) === null ? "gone" : "silent"));
 }

@@ -1,6 +1,6 @@
 /** The plugin's page for Prometheus. The kubelet has the usage of each volume. */
 
-import type { ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { messageOf } from "#common/message-of.ts";
 import { OperationTimes } from "#common/metrics/operation-times.ts";
@@ -22,7 +22,7 @@ interface VolumeNumbers {
   readonly id: string;
   readonly isHealthy: boolean;
   /** The mount's statistics, or null if it does not respond. */
-  readonly stats: ReportedStats | null;
+  readonly stats: CacheStats | null;
 }
 
 async function numbersOf({ id, mountpoint }: VolumeRecord, table: readonly MountEntry[]): Promise<VolumeNumbers> {
@@ -75,7 +75,7 @@ export class PluginMetrics {
     };
     each("healthy", "1 if the volume's mount works, else 0.", ({ isHealthy }) => Number(isHealthy));
     each("grant_expiry_timestamp_seconds", "Expiry of the grant that the mount uses, in seconds since the Unix epoch.", ({ stats }) =>
-      stats?.node === undefined ? undefined : Date.parse(stats.node.credentialsExpire) / 1_000,
+      stats === null ? undefined : Date.parse(stats.node.credentialsExpire) / 1_000,
     );
     each("cache_bytes", "Size of the volume's disk cache, in bytes.", ({ stats }) => stats?.l2?.bytes);
     each(

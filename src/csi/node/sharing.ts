@@ -50,7 +50,7 @@ const expiryOf = (credentials: string): string =>
 /** A mount keeps its old grant if the one in its file is revoked or gives less access. @throws StatusError */
 export async function usesGrant({ id }: VolumeRecord, { control }: ServedMount, credentials: string): Promise<boolean> {
   const { node } = await control.stats().catch(() => Promise.reject(unresponsive(id)));
-  return node?.credentialsExpire === expiryOf(credentials) && (node.renewalFailure ?? null) === null;
+  return node.credentialsExpire === expiryOf(credentials) && node.renewalFailure === null;
 }
 
 /** Whether the mount changes from the grant `before` to the one that its file has now. @throws StatusError */

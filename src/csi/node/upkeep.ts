@@ -89,7 +89,7 @@ export class Upkeep {
     const stats = await servedAt(volume.mountpoint)
       ?.control.stats()
       .catch(() => undefined);
-    if (stats?.node?.credentialsState === "refused") await this.#renew(volume, true);
+    if (stats?.node.credentialsState === "refused") await this.#renew(volume, true);
   }
 
   async #renew(volume: VolumeRecord, isRefused: boolean): Promise<void> {

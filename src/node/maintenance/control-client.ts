@@ -3,11 +3,12 @@ import { existsSync, lstatSync, statSync } from "node:fs";
 import { z } from "zod";
 import { discard } from "#common/discard.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 const failureSchema = z.object({ error: z.string(), code: z.string().optional() });
 
-/** The response to GET /address. Nodes before 0.8.0 lack that request. */
+/** The response to GET /address. */
 const identitySchema = z.object({ directoryInode: z.string() });
 
 /** What a node's hello tells about its site. Ids are in hexadecimal, and `members` are the addresses of a cluster's live nodes. */
@@ -21,9 +22,13 @@ export interface SiteIdentity {
 const siteSchema = z.object({ instance: z.string(), startId: z.string(), members: z.array(z.string()), allMembers: z.array(z.string()) });
 export type NodeSite = z.infer<typeof siteSchema>;
 
-/** Returns null if no node responds, or one before 0.9.0. @throws as askNode */
+/** Follows the name of a node that is older than the release before this one. */
+export const NODE_TOO_OLD = `is too old for this command; install kiseki ${OLDEST_RELEASE}, and restart it`;
+
+/** Returns null if no node responds. @throws Error, one line */
 export async function askSite(directory: DataDirectory, signal: AbortSignal): Promise<NodeSite | null> {
   const response = await askNode(directory, "/site", { method: "GET", signal });
+  if (response?.status === 404) throw await errorOf(directory, response);
   return response?.ok === true ? siteSchema.parse(await response.json()) : null;
 }
 
@@ -55,6 +60,7 @@ export function inodeOf({ path }: DataDirectory): string {
 
 /** The error for a response that is not ok. A refused change reads the same as in the command's own process. */
 export async function errorOf(directory: DataDirectory, response: Response): Promise<Error> {
+  if (response.status === 404) return new Error(`${directory.path}: its storage node ${NODE_TOO_OLD}`);
   const { error, code } = failureSchema.parse(await response.json());
   return response.status === 400 ? Object.assign(new Error(error), { code }) : new Error(`${directory.path}: ${error}`);
 }

@@ -25,6 +25,7 @@ async function changeAtNode<Host, Request, Result>(
   request: Request,
 ): Promise<{ result: Result } | null> {
   const probe = await askNode(directory, "/settings", { method: "GET", signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) });
+  if (probe?.status === 404) throw await errorOf(directory, probe);
   if (probe?.ok !== true) return null;
   const init = { body: JSON.stringify(request), signal: AbortSignal.timeout(NODE_TIMEOUT_MS) };
   const response = await askNode(directory, `/settings/${name}`, init);

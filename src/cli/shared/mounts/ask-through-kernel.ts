@@ -17,8 +17,8 @@ const REPORT_MAX_BYTES = 65_536;
 const RESPONSE_TIMEOUT_MS = 10_000;
 
 /**
- * A mount's report, or why there is none. "dead": no process serves the mount. "silent": no reply in time. "unknown": the mount is of a
- * release without reports, or does not admit this user.
+ * A mount's report, or why there is none. "dead": no process serves the mount. "silent": no reply in time. "unknown": the mount is too
+ * old, or does not admit this user.
  */
 export type MountResponse = MountReport | "dead" | "silent" | "unknown";
 

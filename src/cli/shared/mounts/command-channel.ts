@@ -3,6 +3,7 @@ import { closeSync, constants, openSync } from "node:fs";
 import { getSystemErrorName } from "node:util";
 import type { z } from "zod";
 import { understood } from "#client/control/client.ts";
+import { ProcessTooOld } from "#client/control/control.ts";
 import {
   CommandIoctl,
   type CommandProgress,
@@ -24,7 +25,7 @@ const REASONS: Readonly<Record<string, string>> = {
   EACCES: "permission denied",
   ENOENT: "no such file or directory",
   EROFS: "the mount is read-only; use one that is writable",
-  ENOTTY: "the mount's process is of an older release; its user can upgrade it with kiseki mount --replace",
+  ENOTTY: new ProcessTooOld().message,
   ENOTCONN: "the mount's process has ended; mount again",
   ENODATA: "the mount's process was replaced meanwhile; try again",
   EINTR: "interrupted",

@@ -44,7 +44,7 @@ export function filedMount({ mountpoint, device }: MountEntry): FoundMount | nul
 
 /** The process that has given this response. */
 export function respondingMount(mount: MountEntry, response: MountResponse): FoundMount | null {
-  // A mount of an older release has written its file again if the request waited for its restart.
+  // A restarted process has written its file meanwhile.
   if (typeof response === "string" || response.entry === null) return filedMount(mount);
   const { entry } = response;
   return { entry: { ...entry, control: entry.control !== null && existsSync(entry.control) ? entry.control : null }, path: null };
@@ -55,8 +55,8 @@ function isAdministered(mount: MountEntry): boolean {
 }
 
 /**
- * Waits while the process is being restarted. null: it has ended, belongs to another user, or is of an older release and has no runtime
- * file here. @throws MountSilent
+ * Waits while the process is being restarted. null: it has ended, belongs to another user, or gives no report and has no runtime file
+ * here. @throws MountSilent
  */
 export function findMountProcess(mountpoint: string, timeoutMs = RESTART_TIMEOUT_MS): FoundMount | null {
   const mount = mountAt(mountpoint);

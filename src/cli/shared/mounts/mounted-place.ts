@@ -79,7 +79,7 @@ function specOf(mount: MountEntry): GivenOption[] {
 async function askShown(control: string | null): Promise<{ ns: string; name: string }[] | null> {
   if (control === null) return null;
   const activity = await new ControlClient(control).activity().catch(() => null);
-  return activity?.firstNames?.map((ns, i) => ({ ns, name: activity.namespaces[i] ?? ns })) ?? null;
+  return activity?.firstNames.map((ns, i) => ({ ns, name: activity.namespaces[i] ?? ns })) ?? null;
 }
 
 /** Maps a path from a namespace's root into the mount. null: it lies outside the mounted subdirectory. */

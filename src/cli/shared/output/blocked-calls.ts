@@ -22,7 +22,7 @@ function causeOf({ waitsFor, holder, holderPid }: BlockedCall): string {
 }
 
 /** Describes the waiting calls. There are no lines if no call waits. */
-export function blockedLines({ waitingCalls = [], omittedCalls = 0 }: BlockedCalls): string[] {
+export function blockedLines({ waitingCalls = [], omittedCalls = 0 }: Partial<BlockedCalls>): string[] {
   if (waitingCalls.length === 0) return [];
   const rows = waitingCalls.map((call) => {
     const { pid, command, operation, path, ino, seconds } = call;

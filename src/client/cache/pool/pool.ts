@@ -394,20 +394,8 @@ export class Pool {
   }
 
   /**
-   * Sends the lock to this datagram socket in the pool's directory. This process must have stopped using the pool, and must not touch it
-   * again.
-   * @throws PoolError failed if no process listens there. This process then still owns the pool
-   */
-  handOver(socketName: string): void {
-    if (this.#state !== "open") throw new PoolError("failed", `cannot hand over cache pool ${this.id}: it is ${this.#state}`);
-    this.space.trim();
-    sendLock(this.path, socketName, this.#lockFd);
-    this.leave();
-  }
-
-  /**
-   * Like handOver(), to a process in adoptProvisionally(). This process keeps the lock too, and must not use the pool until the promise
-   * resolves.
+   * Sends the lock to a process in adoptProvisionally(), at this datagram socket in the pool's directory. This process keeps the lock too,
+   * and must not use the pool until the promise resolves.
    * @returns true if the adopter has confirmed, false if the pool is this process's again
    * @throws PoolError failed if no process listens there
    */

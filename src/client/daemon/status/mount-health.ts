@@ -4,7 +4,7 @@ import { describeExpiry } from "#client/assembly/credentials/expiry-messages.ts"
 import { withoutPoolIds } from "#client/cache/kept/hide-ids.ts";
 import type { MountReport } from "#client/control/mount-report.ts";
 import type { MountActivity } from "#client/control/mount-view.ts";
-import type { CacheStats, ReportedStats } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { describeLosses } from "#client/fs/journal/losses.ts";
 import { VERSION } from "#common/version.ts";
 
@@ -34,17 +34,13 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
   const loss = describeLosses(activity.losses);
   if (loss !== null) (activity.losses.isUnreported ? problems : warnings).push(loss);
   const leftDays = (Date.parse(node.credentialsExpire) - nowMs) / DAY_MS;
-  const { credentialsState: state, renewalFailure = null } = node;
+  const { credentialsState: state, renewalFailure } = node;
   if (renewalFailure !== null) warnings.push(renewalFailure);
-  if (state !== undefined && state !== "valid") {
+  if (state !== "valid") {
     const isWorking = state === "expiring" || state === "flushing";
     (isWorking ? warnings : problems).push(describeExpiry(state, node.isGrant === true, node.credentialsExpire));
-  } else if (node.isGrant === true) {
-    // A mount before 0.4.0 reports no state.
-    if (state === undefined && leftDays <= 0) problems.push("the grant has expired: ask for a new one, and mount again");
-  } else if (state === undefined && leftDays <= 0)
-    problems.push("the credentials have expired: renew them with kiseki tenant renew, and mount again");
-  else if (leftDays <= EXPIRY_WARNING_DAYS) warnings.push(`the credentials expire in ${Math.ceil(leftDays)} days: kiseki tenant renew`);
+  } else if (node.isGrant !== true && leftDays <= EXPIRY_WARNING_DAYS)
+    warnings.push(`the credentials expire in ${Math.ceil(leftDays)} days: kiseki tenant renew`);
   if (activity.version !== VERSION)
     warnings.push(`the mount runs version ${activity.version}, this is ${VERSION}: see kiseki mount --replace`);
   const nodeVersion = activity.node.version;
@@ -53,16 +49,12 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
   return { problems, warnings };
 }
 
-export function hasUnflushed({ exclusive }: Pick<ReportedStats, "exclusive">, { dirty }: Pick<MountActivity, "dirty">): boolean {
+export function hasUnflushed({ exclusive }: Pick<CacheStats, "exclusive">, { dirty }: Pick<MountActivity, "dirty">): boolean {
   return dirty.files > 0 || (exclusive?.unsent ?? 0) > 0;
 }
 
 /** See MountReport. */
-export function lockoutOf(
-  stats: Pick<ReportedStats, "node" | "exclusive">,
-  activity: Pick<MountActivity, "dirty">,
-): MountReport["lockout"] {
-  // The text serves for mounts of every release.
-  if (!/revoked|expired/.test(stats.node?.refusal ?? "")) return null;
+export function lockoutOf(stats: Pick<CacheStats, "node" | "exclusive">, activity: Pick<MountActivity, "dirty">): MountReport["lockout"] {
+  if (!/revoked|expired/.test(stats.node.refusal ?? "")) return null;
   return hasUnflushed(stats, activity) ? "unflushed" : "flushed";
 }

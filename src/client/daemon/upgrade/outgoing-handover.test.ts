@@ -68,7 +68,7 @@ function nextProcess() {
   const path = join(directory, String(child.pid));
   const socket = new DescriptorSocket(path);
   return {
-    begin: { step: "begin", pid: child.pid, socket: path },
+    begin: { step: "begin", pid: child.pid, socket: path, accepts: ["encryption"] },
     end: async () => {
       socket.close();
       child.kill();

@@ -97,7 +97,7 @@ export class Fill {
       return null;
     } catch (error) {
       await hold?.close();
-      // A stager of 0.9.0 does not wait for this lock, and deletes the pool. Its own pool then serves this job too.
+      // A stager that has taken the lock over deletes the pool. Its own pool then serves this job too.
       if (!isPool(pool.path) && !signal.aborted) return null;
       // Unlike a timeout or an outage, these would fail the next attempt too.
       isHopeless = error instanceof StagingError || error instanceof ManifestError || error instanceof SQLiteError;

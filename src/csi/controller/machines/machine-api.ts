@@ -10,14 +10,7 @@ import { Code, StatusError, statusOf } from "../../grpc/status.ts";
 import type { KubernetesApi } from "../../kubernetes/api.ts";
 import type { Events } from "../../kubernetes/events.ts";
 import { type Pod, pathOf } from "../../kubernetes/objects.ts";
-import {
-  CALL_PREFIX,
-  type MachineCall,
-  type MachineEvent,
-  type MachineRequest,
-  REQUESTS,
-  UNKNOWN_CALL,
-} from "../../machine-api/messages.ts";
+import { CALL_PREFIX, type MachineCall, type MachineEvent, type MachineRequest, REQUESTS } from "../../machine-api/messages.ts";
 import { machineOf, type ServiceAccount } from "./authenticate.ts";
 import { type MachineGrants, unusedVolume } from "./machine-grants.ts";
 import { hasFinished, type VolumeUse } from "./volume-use.ts";
@@ -47,7 +40,8 @@ interface MachineApiParts {
 export async function respondToMachine(parts: MachineApiParts, request: Request): Promise<Response> {
   const path = URL.parse(request.url)?.pathname;
   const call = (Object.keys(REQUESTS) as MachineCall[]).find((name) => path === CALL_PREFIX + name);
-  if (call === undefined || request.method !== "POST") return Response.json({ error: UNKNOWN_CALL }, { status: 400 });
+  if (call === undefined || request.method !== "POST")
+    return Response.json({ error: "the controller does not know this request; upgrade it" }, { status: 400 });
   let machine: string | undefined;
   try {
     return await parts.measure(call, async () => {

@@ -56,8 +56,7 @@ async function serveHandOver(pool: Pool): Promise<void> {
   const server = Bun.serve({
     unix: join(pool.path, "control.sock"),
     fetch: async (request) => {
-      pool.handOver(((await request.json()) as { socket: string }).socket);
-      setTimeout(resolve, 5);
+      void pool.lendTo(((await request.json()) as { socket: string }).socket).then(() => resolve());
       return new Response("{}");
     },
   });
