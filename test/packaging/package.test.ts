@@ -49,6 +49,12 @@ test.each([
   }
 });
 
+test("both packages check the running mounts before they replace a file", async () => {
+  const script = readFileSync(join(REPO, "contrib/package/preinst"), "utf8").replace("#!/bin/sh\n", "").trim();
+  for (const print of ["dpkg-deb --info *_amd64.deb preinst", "rpm --query --package --queryformat '%{PREIN}' *.x86_64.rpm"])
+    expect(await runOk("sh", ["-c", print], { cwd: PACKAGES })).toContain(script);
+});
+
 test("the image's digests lead to a root directory in which its entry point runs", async () => {
   const [layout, root] = [tempDirectory("layout-"), tempDirectory("image-")];
   await runOk("tar", ["-xf", join(PACKAGES, `kiseki_${VERSION}_amd64.oci.tar`), "-C", layout]);
