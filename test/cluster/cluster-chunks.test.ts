@@ -176,7 +176,7 @@ test(
     const proxy = await connect("t", "chunks", other);
     const { receipt } = (await proxy.call("chunkPut", { id }, { body })).response;
     const isStored = async (client: NodeClient, chunk: Uint8Array, shown: Uint8Array) =>
-      (await client.call("chunkStored", { id: chunk, receipt: shown })).response.isStored;
+      (await client.call("chunkReceipts", { receipts: [{ id: chunk, receipt: shown }] })).response.areStored[0];
     expect(await isStored(own, id, receipt)).toBeTrue();
     expect(await isStored(own, new Uint8Array(32).fill(8), receipt)).toBeFalse();
     expect(await isStored(own, id, new Uint8Array(RECEIPT_BYTES))).toBeFalse();

@@ -74,8 +74,7 @@ test("a stream with a grant and under a quota costs the owner at most 80 request
   const write = ["if=/dev/urandom", `of=${mount.path}/stream`, "bs=1M", "count=512", "conv=fsync,notrunc"];
   const owner = await cluster.owner();
   const before = await allRequests(owner);
-  const requests = await ownerRequests(mount, () => runOk("dd", write, { timeoutMs: 180_000 }));
-  expect(requests).not.toHaveProperty("chunkStored");
+  await ownerRequests(mount, () => runOk("dd", write, { timeoutMs: 180_000 }));
   expect(2 * ((await allRequests(owner)) - before)).toBeWithin(16, REQUESTS_PER_GIB_MAX + 1);
   expect(JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])).transport.otherNodes).toBeGreaterThan(0);
   const { clients } = (await (await connect(cluster.addr, identityIn(await cluster.credentials("t")))).call("clientList", { all: false }))
@@ -89,7 +88,6 @@ test("[BUFFER-2] the receipts of small files go with their batch, in one request
   for (let i = 0; i < 48; i++) writeFileSync(join(source, `${i}`), randomBytes(110_000));
   const script = `mkdir small && ls "${source}" | xargs -P 16 -I @ cp "${source}/@" small/ && sync small`;
   const requests = await ownerRequests(mount, () => runOk("sh", ["-c", script], { cwd: mount.path }));
-  expect(requests).not.toHaveProperty("chunkStored");
   expect(requests.chunkReceipts).toBeWithin(1, (requests.commit ?? 0) + 1);
   await using other = await mountGrant();
   await runOk("diff", ["-r", source, join(other.path, "small")]);

@@ -80,7 +80,7 @@ test("[GRANT-1, GRANT-4, AUDIT-1] two projects with quotas; a job reads a snapsh
   const target = { tenant: "acme", ns: "genomics", dentry: dentryKey(1, new Uint8Array(16)), chunk, session: newSessionId() };
   const { ok = [], not_found } = await tryEverything(await connect(node.addr, identityIn(jobFile)), target);
   // The receipts are invalid, and lockInherit names no session.
-  expect(ok).toEqual([...HARMLESS, "chunkStored", "chunkReceipts", "lockInherit"].sort());
+  expect(ok).toEqual([...HARMLESS, "chunkReceipts", "lockInherit"].sort());
   expect(not_found).toEqual(expect.arrayContaining(["list", "get", "commit", "chunkGet", "rdmaGet"]));
   await sh("seq 200000 | cmp - genomics/patients", site.path);
   expect(auditLogOf(node)).toContainEqual(expect.objectContaining({ action: "keyShred", outcome: "refused" }));

@@ -80,10 +80,6 @@ export class Wiretap {
       // A receipt is from a node that is not the owner, and holds nothing yet.
       return ({ error, header }) => error || acknowledge([decodeResponse(op, header).receipt.length === 0]);
     }
-    if (op === "chunkStored") {
-      const acknowledge = this.#uploaded(session, [decodeRequest(op, header).id]);
-      return ({ error, header }) => error || acknowledge([decodeResponse(op, header).isStored]);
-    }
     if (op === "chunkReceipts") {
       const acknowledge = this.#uploaded(
         session,

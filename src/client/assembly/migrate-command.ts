@@ -4,8 +4,7 @@ import { resolve } from "node:path";
 import { pushAll } from "#common/arrays.ts";
 import { findCredentials } from "#common/config/credentials-path.ts";
 import type { PassphraseSource } from "#common/process/passphrase.ts";
-import { NodeError } from "#common/protocol/errors.ts";
-import { isUnmigratedError, MIGRATE_COMMAND } from "#common/protocol/model/migration.ts";
+import { isUnmigratedError, unmigratedError } from "#common/protocol/model/migration.ts";
 
 export interface Connection {
   readonly addrs: readonly string[];
@@ -32,5 +31,5 @@ export function withMigrateCommand(
   else words.push("--credentials", resolve(credentialsPath ?? findCredentials(tenant)));
   if (passphrase !== null)
     pushAll(words, "file" in passphrase ? ["--passphrase-file", resolve(passphrase.file)] : ["--passphrase-command", "COMMAND"]);
-  return new NodeError(error.code, error.message.slice(0, -MIGRATE_COMMAND.length) + words.map(shellWord).join(" "));
+  return unmigratedError(error.subject, words.map(shellWord).join(" "));
 }

@@ -13,7 +13,6 @@ import type { CrashJournal } from "./journal/journal.ts";
 import type { PastBatch, PastDelta, PastNamespace } from "./journal/past.ts";
 import { FsError, isStale } from "./posix/errno.ts";
 import { Batch } from "./shard/batch.ts";
-import { numbersOf } from "./shard/changes.ts";
 import { CorruptionError } from "./shard/corruption.ts";
 import type { FileWriter } from "./write/file-writer.ts";
 
@@ -62,9 +61,6 @@ export async function replay(tools: ReplayTools): Promise<Replayed> {
       if (!isResumed && delta.outcome === "unknown" && delta.effect !== null) lost.add(namespace.mountIno(delta.effect.number));
     }
     await Promise.all([...past.deltas.values()].map((delta) => untilAccepted(tools, () => resolveOutcome(namespace, delta, isResumed))));
-    for (const { outcome, changes } of past.batches.values()) {
-      if (outcome === "refused") for (const number of changes.flatMap(numbersOf)) lost.add(namespace.mountIno(number));
-    }
     for (const number of await sendBatches(namespace, past, tools)) fenced.add(namespace.mountIno(number));
     // The inodes cached while the namespace was opened predate these changes.
     namespace.leases.markAllStale();
@@ -144,7 +140,7 @@ function toBatch({ shard }: NamespaceCache, past: PastBatch, { journal, writer: 
     const send = async (): Promise<boolean> => {
       const ref = sent.get(chunk) ?? (await buffer.putAgain(chunk.blocks, shard.keysName, chunk.epoch));
       sent.set(chunk, ref);
-      // A process of 0.3.0 has named it by an id without a mark.
+      // The chunk may get another id than the one that the records name.
       return buffer.isStoredAs(ref, named);
     };
     batch.unsent.push({ send, release: () => undefined });

@@ -115,7 +115,7 @@ export interface ChunkStore {
   /**
    * `length` bytes from `offset`, or fewer at the end. A read of the whole chunk is verified, and throws "damaged" on a mismatch.
    * `take` supplies the memory: at most CHUNK_MAX_BYTES plus four pages, in whole pages for O_DIRECT.
-   * `isStream`: the reader expects to want the rest too. Mounts before 0.6.0 do not say.
+   * `isStream`: the reader expects to want the rest too. That is the default.
    */
   get(id: Uint8Array, offset: number, length: number, take?: TakeMemory, isStream?: boolean): MaybePromise<ChunkPart>;
   /** Like get, for sendfile(2). null or absent: use get. */

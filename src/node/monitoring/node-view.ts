@@ -38,7 +38,7 @@ export interface ViewedNode {
   readonly version: string;
   readonly cluster: string;
   readonly tenants: ReadonlyMap<string, Tenant>;
-  readonly sessions: Pick<Sessions, "all" | "describe" | "recoveryProgress">;
+  readonly sessions: Pick<Sessions, "all" | "describe" | "recoveryProgress" | "refused">;
   readonly grants: Pick<GrantCounts, "of" | "refresh">;
   readonly busiestClients: BusiestClients;
   /** The load of a namespace, by its original name. */
@@ -190,7 +190,8 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
   );
   if (cluster?.hasLease === false) problems.push("this node has no lease in etcd, and serves nothing");
   if (cluster?.isEtcdFull === true) problems.push("etcd is at its quota: applications get ENOSPC");
-  return [...problems, ...(cluster?.report.problems ?? [])].slice(0, PROBLEMS_MAX).map((problem) => problem.slice(0, TEXT_MAX_LENGTH));
+  const all = [...problems, ...(cluster?.report.problems ?? []), ...(isForTenant ? [] : node.sessions.refused.problems())];
+  return all.slice(0, PROBLEMS_MAX).map((problem) => problem.slice(0, TEXT_MAX_LENGTH));
 }
 
 /** The node's status for kiseki status. A null `tenant` selects all tenants. */

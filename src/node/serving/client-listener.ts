@@ -3,7 +3,6 @@
 import { discard } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import { CERTIFICATE_REVOKED } from "#common/protocol/refusals.ts";
 import { type FrameHandler, type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
 import { isIssuer } from "#common/transport/tls/tcp-tls-identity.ts";
 import type { Connection, Listener, Peer, TlsIdentity, Transport } from "#common/transport/transport.ts";
@@ -27,7 +26,9 @@ export interface ListenerParts {
   readonly hasBacklog?: () => boolean;
 }
 
-export interface ClientHandler extends Required<Pick<FrameHandler, "handle" | "onResponded" | "payerFor">> {
+export interface ClientHandler
+  extends Required<Pick<FrameHandler, "handle" | "onResponded" | "payerFor">>,
+    Pick<FrameHandler, "onRefusedRelease"> {
   readonly hasGreeted: boolean;
   attach(frames: FrameSession): void;
   /** Closes the connection if its grant has ended. */
@@ -138,6 +139,7 @@ export class ClientListener<Handler extends ClientHandler> {
         isUnauthenticated: true,
         handle: (op, request, body, requestId) => handler.handle(op, request, body, requestId),
         onResponded: (op, ms, error, received, sent) => handler.onResponded(op, ms, error, received, sent),
+        onRefusedRelease: (error) => handler.onRefusedRelease?.(error),
         payerFor: (queue) => handler.payerFor(queue),
         onClose: (reason) => {
           this.#clients.delete(frames);
@@ -181,7 +183,7 @@ export class ClientListener<Handler extends ClientHandler> {
         { serial: serial.toLowerCase(), remoteAddress: frames.connection.remoteAddress },
         "connection closed: its certificate was revoked",
       );
-      frames.close(CERTIFICATE_REVOKED);
+      frames.close("its certificate was revoked");
     }
   }
 

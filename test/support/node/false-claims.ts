@@ -246,7 +246,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
 
     test("[GRANT-1] a receipt counts for its own chunk only, and a replay adds nothing to the tenant's usage", async () => {
       const present = async (id: Uint8Array, receipt: Uint8Array): Promise<boolean> =>
-        (await holder.call("chunkStored", { id, receipt })).response.isStored;
+        (await holder.call("chunkReceipts", { receipts: [{ id, receipt }] })).response.areStored[0];
       const usedBytes = async (): Promise<number> =>
         (await tenant.call("tenantLimit", { bytes: undefined, inodes: undefined, namespaces: undefined })).response.used.bytes;
       for (const { id } of stored) expect(await present(id, randomBytes(33))).toBeFalse();

@@ -67,7 +67,7 @@ export class CredentialsExpiry {
     this.#isGrant = scopeOfCertificate(cert) !== null;
   }
 
-  /** Asks the node for its time. Never rejects: a node before 0.4.0 cannot tell, and the local clock serves instead. */
+  /** Asks the node for its time. Never rejects: without a response, the local clock serves instead. */
   async measure(): Promise<void> {
     const askedAtMs = performance.now();
     this.#measuredAtMs = askedAtMs;

@@ -27,7 +27,7 @@ export interface MergedAttributes {
   readonly hasConflict: boolean;
 }
 
-/** The attributes on which the batch was built. null: unknown, as in the journal of an earlier release. */
+/** The attributes on which the batch was built. null: unknown. */
 function baseOf(inode: InodeIntent, stored: StoredInode): InodeAttributes | null {
   return inode.version === stored.version ? stored.attributes : (inode.origin?.attributes ?? null);
 }

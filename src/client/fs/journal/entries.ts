@@ -28,11 +28,11 @@ export const EntryKind = {
   SENT: 5,
   /** [namespace, delta id, was it applied] */
   RESOLVED: 6,
-  /** [namespace, provisional version, change, its unsent chunk, origins (since 0.3.0)]: an acknowledged, buffered change. */
+  /** [namespace, provisional version, change, its unsent chunk, origins]: an acknowledged, buffered change. */
   BUFFERED: 7,
   /** [namespace, provisional version, delta id, durable]: the batch with this version is in flight. */
   BATCH: 8,
-  /** [namespace, provisional version, sequence number; SEQ_REBASED; or 0 from releases before 0.3.0: refused, and lost] */
+  /** [namespace, provisional version, sequence number or SEQ_REBASED] */
   SETTLED: 9,
   /** [namespace, provisional version, delta id, outcome]: the batch was refused, and its rebased delta is in flight. */
   REBASING: 10,
@@ -258,7 +258,7 @@ export function encodeOrigins(origins: readonly (readonly [number, Origin])[]): 
   ]);
 }
 
-export function decodeOrigins(encoded: unknown = []): [number, Origin][] {
+export function decodeOrigins(encoded: unknown): [number, Origin][] {
   return (encoded as [number, string, Uint8Array, number, number, string][]).map(([number, fileId, record, parent, anchor, path]) => [
     number,
     { attributes: decodeInode(record, fileId), parent, anchor, path },

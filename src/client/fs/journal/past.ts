@@ -147,8 +147,8 @@ export class PastNamespace {
         return;
       }
       case EntryKind.SETTLED: {
-        this.#batch(first, position).outcome = second === 0 ? "refused" : "applied";
-        if (second !== 0 && second !== SEQ_REBASED) this.versions.set(first, second as number);
+        this.#batch(first, position).outcome = "applied";
+        if (second !== SEQ_REBASED) this.versions.set(first, second as number);
         return;
       }
     }

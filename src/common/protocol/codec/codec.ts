@@ -1,14 +1,19 @@
 /** Encodes and decodes whole messages, as ../messages/ declares them. Both directions validate every field, and decoding rejects trailing data. */
 
-import { NODE_ERRORS, NodeError, type NodeErrorCode, ProtocolError } from "../errors.ts";
+import { NODE_ERRORS, NodeError, type NodeErrorCode, ProtocolError, REFUSAL_REASONS } from "../errors.ts";
 import { FLAG_ERROR, FLAG_RESPONSE, finishFrame, type UnknownOp } from "../frame.ts";
 import { OPERATIONS, type OpName, type RequestOf, type ResponseOf } from "../messages.ts";
-import { type Operation, struct, type Tuple, text } from "./fields.ts";
+import { errorOf13 } from "../protocol-13.ts";
+import { inline, type Operation, optional, struct, type Tuple, text } from "./fields.ts";
 import { packMessage, packParts, unpackMessage } from "./msgpack.ts";
 
 /** Error texts are truncated to this length. */
 const ERROR_TEXT_MAX_LENGTH = 1_000;
-const errorMessage = struct({ code: text(ERROR_TEXT_MAX_LENGTH), message: text(ERROR_TEXT_MAX_LENGTH) });
+const errorText = text(ERROR_TEXT_MAX_LENGTH);
+const errorMessage = struct(
+  { code: errorText, message: errorText, detail: optional(inline(struct({ reason: errorText, subject: errorText }))) },
+  { ignoresMore: true },
+);
 
 const operations: { readonly [O in OpName]: Operation<RequestOf<O>, ResponseOf<O>> } = OPERATIONS;
 
@@ -44,9 +49,16 @@ export function encodeResponseFrame<O extends OpName>(
   return finishFrame(encode(op, operations[op].response, response), op, FLAG_RESPONSE, requestId, body);
 }
 
-/** An error response. */
-export function encodeErrorFrame(op: OpName | UnknownOp, requestId: number, code: NodeErrorCode, message: string): Uint8Array[] {
-  return finishFrame([packMessage([code, message.slice(0, ERROR_TEXT_MAX_LENGTH)])], op, FLAG_RESPONSE | FLAG_ERROR, requestId, undefined);
+/** An error response. A peer of protocol 13 accepts no `detail`. */
+export function encodeErrorFrame(
+  op: OpName | UnknownOp,
+  requestId: number,
+  code: NodeErrorCode,
+  message: string,
+  detail?: Pick<NodeError, "reason" | "subject">,
+): Uint8Array[] {
+  const fields = [code, message.slice(0, ERROR_TEXT_MAX_LENGTH), ...(detail === undefined ? [] : [detail.reason ?? "", detail.subject])];
+  return finishFrame([packMessage(fields)], op, FLAG_RESPONSE | FLAG_ERROR, requestId, undefined);
 }
 
 /** The response to a request that only a newer release knows. */
@@ -69,7 +81,12 @@ export function decodeResponse<O extends OpName>(op: O, header: Uint8Array): Res
 
 /** Decodes an error response. */
 export function decodeError(header: Uint8Array): NodeError {
-  const { code, message } = errorMessage.decode(unpackMessage(header), "error");
+  const { code: sentCode, message, detail } = errorMessage.decode(unpackMessage(header), "error");
   // A code of a newer release fails its request, not the connection.
-  return new NodeError(NODE_ERRORS.find((known) => known === code) ?? "bad_request", message);
+  const code = NODE_ERRORS.find((known) => known === sentCode) ?? "bad_request";
+  if (detail === undefined) return errorOf13(code, message);
+  return new NodeError(code, message, {
+    reason: REFUSAL_REASONS.find((known) => known === detail.reason) ?? null,
+    subject: detail.subject,
+  });
 }

@@ -130,7 +130,7 @@ export function inline<T>(nested: Struct<T>): Codec<T> & { readonly inlineLength
   return { ...nested, inlineLength: nested.length };
 }
 
-/** A field at the end of a struct that is omitted from the array if undefined, since older releases accept no further field. */
+/** A field at the end of a struct that is omitted from the array if undefined. The fields after it are then omitted too. */
 export function optional<T>(field: Field<T>): Codec<T> & { readonly isOptional: true } {
   return { ...codecOf(field), isOptional: true };
 }

@@ -1,6 +1,6 @@
 /**
  * released-bytes.txt has at least one frame for each form of each message: the operation, the side, the frame in hexadecimal, and the
- * message. Its lines never change. Add lines for a new operation or field.
+ * message. A line stays as long as the release before can send it. Add lines for a new operation or field.
  */
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";

@@ -91,13 +91,13 @@ export const TRANSFER_OPS: ReadonlySet<string> = new Set<keyof typeof CHUNK_OPS>
 export const CHUNK_OPS = {
   /**
    * The body is the encrypted chunk. It is held until the session commits a record that references it, or releases it. Without a session,
-   * `receipt` is the proof for chunkStored at the tenant's owner; otherwise it is empty. It fails with "exists" or "not_authorized",
-   * and a message that names the id, if the id is taken: see node/chunks/write-once.ts.
+   * `receipt` is the proof for chunkReceipts at the tenant's owner; otherwise it is empty. It fails with "exists" or "not_authorized",
+   * and the reason "chunk_refused", if the id is taken: see node/chunks/write-once.ts.
    */
   chunkPut: operation(50, { id: chunkId }, { existed: flag, receipt: receiptOrEmpty }),
   /**
-   * The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. `isStream` needs the feature
-   * "stream-hints", and tells whether the client expects to read the rest of the chunk.
+   * The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. `isStream` tells whether
+   * the client expects to read the rest of the chunk.
    */
   chunkGet: operation(51, { id: chunkId, offset, length, isStream: optional(flag) }, { totalBytes: offset }),
   /**
@@ -108,16 +108,14 @@ export const CHUNK_OPS = {
   transferProgress: operation(58, { longestMs: count, hasMoved: flag }, {}),
   /** Releases uploads that the session will not commit. Each occurrence of an id releases one put. */
   chunkRelease: operation(52, { ids: list(chunkId, CHUNK_RELEASE_MAX) }, {}),
-  /** Holds the chunk for the session, as chunkPut does. If `isStored` is false, the receipt is invalid: upload the chunk here. */
-  chunkStored: operation(53, chunkReceipt, { isStored: flag }),
-  /** chunkStored for each. A receipt for which that would fail is refused. */
+  /** Holds each chunk for the session, as chunkPut does. If a receipt is refused, upload that chunk here. */
   chunkReceipts: operation(195, { receipts }, { areStored: list(flag, RECEIPTS_MAX) }),
   /** Reads the whole chunk from the store, past the node's caches. Fails with "damaged" if it is missing or corrupt. */
   chunkVerify: operation(150, { id: chunkId }, {}),
   /**
    * How many of the namespace's records reference each chunk, including the replaced ones that snapshots keep. The newest snapshot also
    * sees the live records with a version up to `snapshotSeq`, which is 0 without one. If other namespaces use one of these chunks too,
-   * its count is higher by one. `isPrivate` needs the feature "relocations", and saves that search: all are under the namespace's own keys.
+   * its count is higher by one. `isPrivate` saves that search: all are under the namespace's own keys.
    */
   chunkReferences: operation(
     151,
@@ -159,7 +157,7 @@ export const CHUNK_OPS = {
     ),
     {},
   ),
-  /** chunkPut, with the body at `at` in the client's memory. Only a chunk-only connection ("chunk-fabrics") returns a `receipt`. */
+  /** chunkPut, with the body at `at` in the client's memory. Only a chunk-only connection returns a `receipt`. */
   rdmaPut: operation(63, { id: chunkId, body: rdmaBody }, { existed: flag, receipt: optional(receiptOrEmpty) }),
   /** chunkGet, with the response's body written at `at` in the client's memory. `placed` is its length. */
   rdmaGet: operation(64, { id: chunkId, offset, length, at, isStream: optional(flag) }, { totalBytes: offset, placed: offset }),

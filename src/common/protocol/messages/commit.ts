@@ -135,11 +135,9 @@ const delta = struct({
   wantsExclusive: flag,
   /** The delta is a batch, built under exclusive leases. It never waits for other sessions' batches. */
   isBuffered: flag,
-  /** With the feature "ranges": the delta only flushes writes within the session's ranges, so other holders of ranges need no recall. */
+  /** The delta only flushes writes within the session's ranges, so other holders of ranges need no recall. */
   isWithinRanges: optional(flag),
-  /**
-   * With the feature "relocations": the delta moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set.
-   */
+  /** The delta moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set. */
   isRelocation: optional(flag),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
@@ -190,10 +188,7 @@ const result: Tuple<CommitResult> = {
 export const region = integer(0, 2 ** 37 - 1);
 
 export const COMMIT_OPS = {
-  /**
-   * `receipts` need the feature "receipt-batches". They count as in chunkReceipts if the delta is applied, and otherwise hold nothing. If
-   * one is refused, the commit fails with "missing_chunk".
-   */
+  /** `receipts` count as in chunkReceipts, but only if the delta is applied. If one is refused, the commit fails with "missing_chunk". */
   commit: operation(36, { ns: namespace, delta: mapped(delta, withinLimits, withinLimits), receipts: optional(receipts) }, result),
   /** Responds when every delta acknowledged before is durable. */
   sync: operation(37, { ns: namespace }, { seq: count }),

@@ -11,7 +11,7 @@ export const chunkId = bytes(CHUNK_ID_BYTES);
 export const sessionId = bytes(SESSION_ID_BYTES);
 /** An address is HOST:PORT. Only the length is checked here. */
 export const address = text(ADDRESS_MAX_LENGTH);
-/** Release versions, feature flags, names and descriptions. */
+/** Release versions, names and descriptions. */
 export const TEXT_MAX_LENGTH = 256;
 export const shortText = text(TEXT_MAX_LENGTH);
 

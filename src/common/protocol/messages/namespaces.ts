@@ -62,14 +62,11 @@ const hold = struct({ id: count, tag: snapshotName });
 export const SNAPSHOT_OPS = {
   /** Flushes the write-behind of all mounts first. "exists" if the name is taken, unless by a request with the same random `token`. */
   snapshotCreate: operation(130, { ns: namespace, name: snapshotName, token: count }, { snapshot }),
-  /**
-   * Lists a namespace's snapshots, oldest first. `holds` only with the flag "snapshot-holds". `sizes` only with "live-bytes" too: the bytes
-   * of each, if known. With "list-filters", `only` omits the snapshots of other names.
-   */
+  /** Lists a namespace's snapshots, oldest first. `only` omits those of other names. `sizes`, which no grant gets, has their bytes. */
   snapshotList: operation(
     131,
     { ns: namespace, only: optional(snapshotName) },
-    { snapshots: list(snapshot, SNAPSHOTS_MAX), holds: optional(list(hold, HOLDS_MAX)), sizes: optional(list(countOrNone, SNAPSHOTS_MAX)) },
+    { snapshots: list(snapshot, SNAPSHOTS_MAX), holds: list(hold, HOLDS_MAX), sizes: optional(list(countOrNone, SNAPSHOTS_MAX)) },
   ),
   /** Succeeds if the snapshot does not exist, and fails if it is held. Its space is freed after the response. */
   snapshotDelete: operation(132, { ns: namespace, id: count }, {}),

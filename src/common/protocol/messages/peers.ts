@@ -59,7 +59,7 @@ export const PEER_OPS = {
   replicaOffer: operation(82, { tenant: namespaceName, keys: wrappedKeys }, {}),
   /**
    * Returns part of a namespace's database as the body. Offset 0 creates a new copy, from which the same connection reads the later parts.
-   * `seq` is its newest delta. With the flag "page-sums", the checksums of its pages follow as `sumsBytes` further bytes.
+   * `seq` is its newest delta. The checksums of its pages, if it has any, follow as `sumsBytes` further bytes.
    */
   replicaCopy: operation(
     81,

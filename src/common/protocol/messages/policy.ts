@@ -53,9 +53,7 @@ const policy = mapped(
     staging_enabled: flag,
     mode,
     trash_days: optional(within("trash_days")),
-    /** This field is sent only with the flag "cache-encryption". */
     encryption_required: optional(flag),
-    /** This field is sent only with the flag "kept-pools". */
     wipe_required: optional(flag),
   }),
   ({ encryption_required, ...sent }): EffectivePolicy => ({
@@ -82,7 +80,7 @@ const workload = (value: unknown, what: string): string => (value === "" ? "" : 
 export const POLICY_OPS = {
   /**
    * The narrowest policy over these namespaces (empty: all of the tenant's) for `workload` ("": none). `unset` has the keys that no level
-   * sets; only with the flag "policy-unset".
+   * sets.
    */
-  policyGet: operation(24, { namespaces: list(namespace, NAMESPACES_MAX), workload }, { policy, unset: optional(ceilingKeys) }),
+  policyGet: operation(24, { namespaces: list(namespace, NAMESPACES_MAX), workload }, { policy, unset: ceilingKeys }),
 };

@@ -166,8 +166,8 @@ export const RECORD_OPS = {
     { dentry: recordOrNull, inode: nullable(bundle), parentLeased: flag },
   ),
   /**
-   * Entries of a directory in hash order, those with hash > after (empty: from the start). With "list-filters", the ascending hashes in
-   * `only` select the entries instead. That is a hint: an older node returns other entries.
+   * Entries of a directory in hash order, those with hash > after (empty: from the start). The ascending hashes in
+   * `only` select the entries instead.
    */
   list: operation(
     34,
@@ -179,8 +179,8 @@ export const RECORD_OPS = {
   leaseRelease: operation(40, someInodes, {}),
   /**
    * Node to client: another session's commit ended these leases. The client responds after it has invalidated its caches. With
-   * `keepsLeases`, only exclusive leases end: the client flushes its batches and keeps caching the inodes. With `isReclaim`, which
-   * needs the feature "reclaims", nothing has changed: the client may lease its open files again, and keep their pages.
+   * `keepsLeases`, only exclusive leases end: the client flushes its batches and keeps caching the inodes. With `isReclaim`,
+   * nothing has changed: the client may lease its open files again, and keep their pages.
    */
   recall: operation(41, { ...someInodes, keepsLeases: flag, isReclaim: optional(flag) }, {}),
   /** The session has these files open: a deletion by another session keeps their records until fileRelease, or the end of this session. */

@@ -26,11 +26,12 @@ const clientKind = oneOf(["mount", "stage", "command"]);
 /** The kind of a session's client: a mount, a staging daemon, or a short-lived command, which does not introduce itself. */
 export type ClientKind = TypeOf<typeof clientKind>;
 
+/** The feature flags of protocol 13 (../protocol-13.ts). Between peers of protocol 14, the list means nothing. */
 const features = list(shortText, FEATURE_FLAGS_MAX);
 const namespaces = list(namespace, HELLO_NAMESPACES_MAX);
 
 const terms = struct({ protocol: count, features: features as Field<readonly string[]> });
-/** The protocol version and the feature flags of one connection. */
+/** The protocol version of one connection. */
 export type Terms = Readonly<TypeOf<typeof terms>>;
 
 const namespaceState = struct({
@@ -95,17 +96,13 @@ const tenantStatus = struct({
   namespaces: count,
   /** The number of mounts and staging daemons, not commands. */
   clients: count,
-  /** The number of leases, sent only with the flag "lease-counts". */
-  leases: optional(count),
-  /**
-   * The recovery's progress, sent only with the flag "recovery-progress", and while the node waits for sessions. `leftMs` holds if no
-   * further one returns.
-   */
+  leases: count,
+  /** The recovery's progress, sent only while the node waits for sessions. `leftMs` holds if no further one returns. */
   recovery: optional(struct({ returned: count, expected: count, leftMs: count })),
 });
 
 export const SESSION_OPS = {
-  /** A peer of protocol 12 accepts neither `offer` nor `terms`. */
+  /** Every release must be able to read the hello of every other, to refuse it clearly. So fields are only appended, and optional. */
   hello: operation(
     1,
     struct(
@@ -120,6 +117,8 @@ export const SESSION_OPS = {
         /** The namespaces whose state the client wants to compare with its own. The response omits any that no longer exist. */
         namespaces,
         offer: optional(inline(struct({ oldestProtocol: count, features }))),
+        /** The client wants POSIX order. A mount with consistency=cto or writeback_cache does not. */
+        usesRanges: optional(flag),
       },
       { ignoresMore: true },
     ),
@@ -159,10 +158,7 @@ export const SESSION_OPS = {
       totalBytes: count,
       freeBytes: count,
       tenants: list(tenantStatus, TENANTS_MAX),
-      /**
-       * The space that a rewrite would free. It is sent only with `all` and the flag "rewrite-advice", and only if kiseki serve
-       * --rewrite-metadata would pay.
-       */
+      /** The space that a rewrite would free. It is sent only with `all`, and only if kiseki serve --rewrite-metadata would pay. */
       rewriteGainBytes: optional(count),
     },
   ),

@@ -59,7 +59,7 @@ export const SPACE_OPS = {
   tenantLimit: operation(28, counted(change), { limits: inline(struct(counted(countOrNone))), used: inline(struct(counted(count))) }),
   /**
    * Like `tenantLimit`, for one namespace. The used bytes are counted only under a limit on bytes, and are null otherwise.
-   * `scope` only with the flag "quota-scopes". A namespace gets it with its first limit, and keeps it.
+   * A namespace gets its `scope` with its first limit, and keeps it.
    */
   namespaceLimit: operation(
     123,
@@ -67,7 +67,7 @@ export const SPACE_OPS = {
     {
       limits: inline(struct({ bytes: countOrNone, inodes: countOrNone })),
       used: inline(struct({ bytes: countOrNone, inodes: count })),
-      scope: optional(oneOf(QUOTA_SCOPES)),
+      scope: oneOf(QUOTA_SCOPES),
     },
   ),
   /** Like `credit`, against one namespace's quota. Commits consume it, with the chunks that they add to the namespace. */

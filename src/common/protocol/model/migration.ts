@@ -2,16 +2,14 @@
 import { createHash } from "node:crypto";
 import { NodeError } from "../errors.ts";
 
-/** The node does not know the client's address or credentials file. Released clients recognize this text and replace it, so it cannot change. */
-export const MIGRATE_COMMAND = "kiseki migrate --data-addr HOST:PORT --credentials FILE";
-
-/** Uses an error code of protocol 12, so that older clients print the message too. */
-export function unmigratedError(tenant: string): NodeError {
-  return new NodeError("bad_request", `tenant ${tenant} has data format 1 and must be migrated first; run: ${MIGRATE_COMMAND}`);
+/** The node knows neither the client's address nor its credentials file, so only the client can give the exact `command`. */
+export function unmigratedError(tenant: string, command = "kiseki migrate --data-addr HOST:PORT --credentials FILE"): NodeError {
+  const text = `tenant ${tenant} has data format 1 and must be migrated first; run: ${command}`;
+  return new NodeError("bad_request", text, { reason: "unmigrated", subject: tenant });
 }
 
 export function isUnmigratedError(error: unknown): error is NodeError {
-  return error instanceof NodeError && error.code === "bad_request" && error.message.endsWith(MIGRATE_COMMAND);
+  return error instanceof NodeError && error.reason === "unmigrated";
 }
 
 /**

@@ -86,8 +86,6 @@ test.each([
   ["samples of half of a chunk cache it", MIB, samples(8), [...eightOf(65_544), MIB + 8], true],
   ["three page faults stay ranges", 4 * MIB, quarters.slice(0, 3), [MIB + 40, MIB + 8, MIB + 8], false],
   ["ranges that add up to a chunk cache it without another request", 4 * MIB, quarters, [MIB + 40, MIB + 8, MIB + 8, MIB - 24], true],
-  ["a large read of an earlier release is a stream", 4 * MIB, [[[MIB, MIB]]], [4 * MIB + 8], true],
-  ["a small read of an earlier release is none", 4 * MIB, [[[MIB, BLOCK_BYTES]]], [65_544], false],
 ])("%s", async (_, bytes, rounds, fetchedBytes, isCached) => {
   const [path, objects, body] = [newDirectory(), new MemoryObjects(), content(1, bytes)];
   const cache = await NodeCache.open([path], 100 * MIB);

@@ -6,7 +6,6 @@
 import { pollUntil } from "#common/async/poll.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { Findings } from "#node/health/findings.ts";
-import { Key, STORE_OK } from "../layout/key-layout.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import { canOwn, canOwnIntact } from "../state/holdings.ts";
 import type { KnownKeys } from "../state/read-keys.ts";
@@ -100,9 +99,8 @@ export class Fitness {
 
   #conditionOf(node: string, tenant: string): Condition {
     const { state, logs, health } = this.#options;
-    // A node of 0.7.0 reports only on its store, so its disk may hang like this node's.
-    const unknown = state.text(Key.store(node)) === STORE_OK ? ["disk", "space"] : ["disk", "space", "store"];
-    const { faults, symptoms } = health.all.get(node) ?? { faults: [], symptoms: unknown };
+    // A node without a report is just joining, and may have any fault that this node has.
+    const { faults, symptoms } = health.all.get(node) ?? { faults: [], symptoms: ["disk", "space", "store"] };
     const isCorrupt = !canOwnIntact(state, node, tenant, logs.namespaces(tenant));
     return { faults: [...faults, ...(isIsolated(health.all, node) ? ["network"] : []), ...(isCorrupt ? ["corrupt"] : [])], symptoms };
   }

@@ -2,7 +2,15 @@ import { expect, test } from "bun:test";
 import type { NodeHealth } from "../state/node-health.ts";
 import { isImprovement, isIsolated } from "./policy.ts";
 
-const FIT: NodeHealth = { faults: [], symptoms: [], silentPeers: [], cutOffFrom: [], hasClients: false, isOnProbation: false };
+const FIT: NodeHealth = {
+  faults: [],
+  symptoms: [],
+  silentPeers: [],
+  cutOffFrom: [],
+  hasClients: false,
+  wantedOwners: [],
+  isOnProbation: false,
+};
 
 // Each letter is a node. The columns are each node's silent peers, the nodes with clients, and the isolated nodes.
 test.each<[string, Record<string, string>, string, string]>([
@@ -29,8 +37,6 @@ test.each<[string, Partial<NodeHealth>, Partial<NodeHealth>, boolean]>([
   ["has a client, and another looks for it at b", { wantedOwners: ["a"] }, { wantedOwners: ["a"], hasClients: true }, true],
   ["only redirects clients", { wantedOwners: ["b"], hasClients: true }, { wantedOwners: [] }, true],
   ["has no clients", { wantedOwners: [] }, { wantedOwners: [] }, true],
-  ["has clients, and b of 0.8.0 has none", { wantedOwners: ["a"] }, {}, false],
-  ["has clients, and so has b of 0.8.0", { wantedOwners: ["a"] }, { hasClients: true }, true],
 ])("[CLUSTER-28] an outvoted node that %s", (_, a, b, isolated) => {
   const health = new Map([
     ["a", { ...FIT, silentPeers: ["b", "c"], ...a }],

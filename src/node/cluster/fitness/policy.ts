@@ -8,12 +8,8 @@ function isOutvoted(health: ClusterHealth, node: string): boolean {
 
 /** Whether the node serves clients, and none of its clients looks for it at an accuser. A handover would then only strand them. */
 function hasAllItsClients(health: ClusterHealth, node: string): boolean {
-  if (health.get(node)?.wantedOwners?.includes(node) !== true) return false;
-  return !accusersOf(health, node).some((accuser) => {
-    const report = health.get(accuser);
-    // A node of 0.8.0 does not say whose clients reach it.
-    return report?.wantedOwners?.includes(node) ?? report?.hasClients;
-  });
+  const isWantedAt = (name: string): boolean => health.get(name)?.wantedOwners.includes(node) === true;
+  return isWantedAt(node) && !accusersOf(health, node).some(isWantedAt);
 }
 
 /** Whether the node is on the losing side of a network fault. In a tie, as between two nodes, the side that clients still reach wins. */

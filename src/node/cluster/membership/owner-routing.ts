@@ -5,6 +5,7 @@
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { moved } from "#common/protocol/refusals.ts";
 import { isCorruption } from "#node/metadata/tables/errors.ts";
 import type { Fitness } from "../fitness/fitness.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
@@ -95,7 +96,7 @@ export class OwnerRouting implements Routing {
     const { node, state, successors } = this.#options;
     const owner = state.text(Key.owner(tenant)) ?? successors.of(tenant);
     const isOther = owner !== null && owner !== node;
-    return new NodeError("moved", (isOther ? state.text(Key.node(owner)) : null) ?? "");
+    return moved((isOther ? state.text(Key.node(owner)) : null) ?? "");
   }
 
   /**

@@ -1,6 +1,6 @@
 /**
  * The nodes that are named as tenants' next owners, in successor/<tenant>. The other nodes hold their claims back for a short time.
- * A name is only advice: etcd still gives the tenant to the first claim, and nodes of 0.7.0 ignore the key.
+ * A name is only advice: etcd still gives the tenant to the first claim.
  */
 import { Key } from "../layout/key-layout.ts";
 import type { KnownKeys } from "../state/read-keys.ts";

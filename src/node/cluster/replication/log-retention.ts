@@ -172,7 +172,7 @@ export class LogRetention {
     const { state } = this.#options;
     if (state.text(Key.node(replica)) === null) return "idle";
     if (copy !== null) return "copying";
-    // Releases before 0.6.0 do not announce their copies.
+    // A replica behind the log needs a copy, and waits its turn while it fetches another.
     if (seq < baseOf(state, tenant, namespace)) return state.text(Key.copying(replica)) === null ? "following" : "idle";
     return stalledRounds < STALLED_ROUNDS ? "following" : "idle";
   }

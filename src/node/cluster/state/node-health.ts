@@ -25,14 +25,14 @@ const healthSchema = z.object({
   cutOffFrom: z.array(z.string()),
   /** Whether clients still reach this node while a peer is silent. */
   hasClients: z.boolean(),
-  /** During a network fault, the owners whose clients come to this node: itself, or those it redirects to. kiseki 0.8.0 omits it. */
-  wantedOwners: z.array(z.string()).optional(),
+  /** During a network fault, the owners whose clients come to this node: itself, or those it redirects to. */
+  wantedOwners: z.array(z.string()),
   /** Whether the node was unfit too recently for its tenants to return. */
   isOnProbation: z.boolean(),
 });
 export type NodeHealth = z.infer<typeof healthSchema>;
 
-/** A node's health report, or null if it is unknown: the node is down, is just joining, or has kiseki 0.7.0 or earlier. */
+/** A node's health report, or null if it is unknown: the node is down, or is just joining. */
 export function healthOf(state: Pick<KnownKeys, "text" | "modRevision">, node: string): NodeHealth | null {
   const text = state.text(Key.health(node));
   // The report of a killed process remains until its lease ends.

@@ -13,7 +13,7 @@ import { inodeOfKey, isAttrKey } from "#common/protocol/model/record-keys.ts";
 const SILENCE_MAX_MS = 2_500;
 /** Limit for a holder that is alive: enough to compact a region. */
 const TURN_MAX_MS = 10_000;
-/** Limit for a session that only sent a commit. Older clients never leave a queue, and may not retry. */
+/** Limit for a session that only sent a commit. It may never retry. */
 const UNCLAIMED_TURN_MAX_MS = 1_000;
 /** A kept turn ends if its commit waits this long for recalls: an acknowledgement may depend on a call that waits in this queue. */
 const EXTENDED_RECALL_MAX_MS = 1_000;

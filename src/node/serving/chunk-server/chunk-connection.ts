@@ -89,7 +89,7 @@ export class ChunkConnection implements FrameHandler {
     const client = this.#client;
     if (client instanceof NodeError) throw client;
     const ending = this.#ending;
-    if (ending !== null) throw new ScopeError("not_authorized", ending);
+    if (ending !== null) throw new ScopeError("not_authorized", ending, { reason: "grant_ended" });
     if (op === "hello") return this.#hello(client, request as RequestOf<"hello">);
     if (!this.#hasGreeted) throw new NodeError("session_lost", "the first request must be hello");
     const { server } = this.#services;

@@ -41,7 +41,7 @@ const stored = (n: number) => readdirSync(join(chunks, "acme", n.toString(16).pa
 
 async function putBy(proxy: NodeClient, owner: NodeClient, n: number): Promise<boolean> {
   const { receipt } = (await proxy.call("chunkPut", { id: idOf(n) }, { body: [BODY] })).response;
-  return (await owner.call("chunkStored", { id: idOf(n), receipt })).response.isStored;
+  return (await owner.call("chunkReceipts", { receipts: [{ id: idOf(n), receipt }] })).response.areStored[0];
 }
 
 test(
@@ -67,7 +67,7 @@ test(
     const { receipt } = (await proxy.call("chunkPut", { id: idOf(1) }, { body: [BODY] })).response;
     expect(await commit(2, null)).toMatchObject({ ok: true });
     await until(async () => stored(1).length === 0, "the chunk to go");
-    expect((await client.call("chunkStored", { id: idOf(1), receipt })).response.isStored).toBeFalse();
+    expect((await client.call("chunkReceipts", { receipts: [{ id: idOf(1), receipt }] })).response.areStored[0]).toBeFalse();
     expect(await putBy(proxy, client, 1)).toBeTrue();
     expect(await commit(3, 1)).toMatchObject({ ok: true });
     expect((await proxy.call("chunkGet", { id: idOf(1), offset: 0, length: 1_000 })).body).toEqual(BODY);
@@ -77,7 +77,7 @@ test(
     const before = (await proxy.call("chunkPut", { id: idOf(3) }, { body: [BODY] })).response.receipt;
     await (nodes.find((node) => node !== other) as TestNode).restart();
     expect(await commit(4, 2)).toMatchObject({ ok: true });
-    expect((await client.call("chunkStored", { id: idOf(3), receipt: before })).response.isStored).toBeTrue();
+    expect((await client.call("chunkReceipts", { receipts: [{ id: idOf(3), receipt: before }] })).response.areStored[0]).toBeTrue();
   },
   TIMEOUT_MS,
 );

@@ -39,7 +39,8 @@ afterEach(async () => {
 const newId = (): Buffer => randomBytes(32);
 const pathOf = (id: Buffer): string => join(node.dataDir, "tenants/acme/chunks", id.toHex().slice(0, 2), id.toHex());
 const put = async (client: NodeClient, id: Buffer, body = BODY) => (await client.call("chunkPut", { id }, { body: [body] })).response;
-const present = async (id: Buffer, receipt: Uint8Array) => (await owner.call("chunkStored", { id, receipt })).response.isStored;
+const present = async (id: Buffer, receipt: Uint8Array) =>
+  (await owner.call("chunkReceipts", { receipts: [{ id, receipt }] })).response.areStored[0];
 const roundTrip = () => owner.call("chunkServers", {});
 
 async function takeTurn(id = newId(), name = "acme"): Promise<Required<Admission>> {

@@ -49,7 +49,7 @@ const refer = (client: NodeClient, ns: string, ...chunks: Uint8Array[]) =>
   client.call("commit", { ns, delta: makeDelta(++count, { puts: [{ key: regionKey(count, 0), link: 0, chunks, value: SMALL }] }) });
 const credit = async (client: NodeClient, bytes: number) => (await client.call("credit", { bytes, needed: bytes })).response.granted;
 const present = async (client: NodeClient, id: Uint8Array, receipt: Uint8Array) =>
-  (await client.call("chunkStored", { id, receipt })).response.isStored;
+  (await client.call("chunkReceipts", { receipts: [{ id, receipt }] })).response.areStored[0];
 const requests = (op: string): number => peerRequests.mock.calls.filter(([name]) => name === op).length;
 
 /** A new tenant with the namespaces "out" and "secret", and a grant that writes the first. */

@@ -75,7 +75,6 @@ export class RdmaService {
   async open(request: RequestOf<"rdmaOpen">, tenant: string): Promise<{ peer: RdmaPeer; name: Uint8Array }> {
     if (this.#offers.length === 0) throw new NodeError("fabric", "this node uses no fabric");
     const offers = this.#offers.filter(({ provider }) => provider === request.provider);
-    // Mounts up to 0.3.0 keep naming the domain of the first node that they met.
     const offer = offers.find(({ domain }) => domain === request.domain) ?? offers[0];
     if (offer === undefined)
       throw new NodeError("fabric", `this node has no fabric ${fabricProvider(request.provider)?.name ?? "of that name"}`);

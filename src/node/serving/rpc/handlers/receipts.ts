@@ -7,7 +7,7 @@ import type { ConnectionState } from "../connection-state.ts";
 import { recordDuplicate } from "./duplicates.ts";
 
 /** Accepts a chunk's receipt. Returns false if the client must upload the chunk here. @throws NodeError */
-export async function takeReceipt(connection: ConnectionState, { id, receipt }: ChunkReceipt): Promise<boolean> {
+async function takeReceipt(connection: ConnectionState, { id, receipt }: ChunkReceipt): Promise<boolean> {
   const stored = connection.services.receipts.check(connection.tenant.name, id, receipt);
   if (stored === null) return false;
   const { access = null, session = null } = connection.greeted ?? {};
