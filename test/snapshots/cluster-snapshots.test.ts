@@ -41,7 +41,7 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   const nodes = [await start("a", single.dataDir), ...(await Promise.all([start("b"), start("c")]))];
   const status = () => run(KISEKI, ["cluster", "status", "--cluster", file, "--json"]);
   await until(async () => (await status()).status === 0, "all nodes to have copies");
-  expect(JSON.parse((await status()).stdout)).toMatchObject({ format: { current: 5 } });
+  expect(JSON.parse((await status()).stdout)).toMatchObject({ format: { current: 8 } });
   const ownerName = async (): Promise<string | null> => JSON.parse((await status()).stdout).tenants[0].owner;
 
   const addrs = nodes.map(({ node }) => node.addr);
@@ -108,7 +108,7 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
 
   const backup = join(directory, "backup");
   await runOk(KISEKI, ["backup", "--cluster", file, "--data-dir", replicas[0].node.dataDir, "--to", backup]);
-  expect(await runOk(KISEKI, ["restore", "--from", backup, "--list"])).toEndWith(", data format 5\n");
+  expect(await runOk(KISEKI, ["restore", "--from", backup, "--list"])).toEndWith(", data format 6\n");
 
   await Promise.all(replicas.map(({ node }) => node.stop()));
   const [out, dataDir] = [join(directory, "recovered.json"), join(directory, "recovered")];

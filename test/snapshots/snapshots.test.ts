@@ -60,7 +60,7 @@ test("[SNAP-3] a snapshot's data counts as used, and survives gc, a rewrite and 
 
   const [backup, dataDir] = [tempDirectory("backup-"), join(tempDirectory(), "restored")];
   await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", backup]);
-  expect(await runOk(KISEKI, ["restore", "--from", backup, "--list"])).toEndWith(", data format 4\n");
+  expect(await runOk(KISEKI, ["restore", "--from", backup, "--list"])).toEndWith(", data format 6\n");
   await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", dataDir, "--ca", node.dataDir]);
   await using restored = await TestNode.start({ dataDir });
   const site = { addr: restored.addr, credentials: () => node.credentials("t") };
