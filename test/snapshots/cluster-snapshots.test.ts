@@ -41,7 +41,7 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   const nodes = [await start("a", single.dataDir), ...(await Promise.all([start("b"), start("c")]))];
   const status = () => run(KISEKI, ["cluster", "status", "--cluster", file, "--json"]);
   await until(async () => (await status()).status === 0, "all nodes to have copies");
-  expect(JSON.parse((await status()).stdout)).toMatchObject({ format: { current: 8 } });
+  expect(JSON.parse((await status()).stdout)).toMatchObject({ format: { current: 7 } });
   const ownerName = async (): Promise<string | null> => JSON.parse((await status()).stdout).tenants[0].owner;
 
   const addrs = nodes.map(({ node }) => node.addr);
@@ -118,5 +118,5 @@ test("[SNAP-3, SNAP-5, SNAP-7, SNAP-8] snapshots are imported and replicated, re
   await using old = await TestMount.mount({ ...cluster, addr: recovered.addr }, { args: ["-o", "snapshot=logged"] });
   expect(await treeOf(old)).toBe(logged);
   expect(await snapshot("list", old)).toMatch(/^NAME.*\nlogged .* manual\nlater .*\n$/);
-  expect(JSON.parse((await run(KISEKI, ["cluster", "status", "--cluster", out, "--json"])).stdout).format.current).toBe(6);
+  expect(JSON.parse((await run(KISEKI, ["cluster", "status", "--cluster", out, "--json"])).stdout).format.current).toBe(7);
 });
