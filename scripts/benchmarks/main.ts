@@ -3,7 +3,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command, InvalidArgumentError } from "commander";
 import { cleanUp, KISEKI } from "#test/support/harness.ts";
-import { isRelease, releaseBinary } from "#test/support/releases.ts";
+import { buildCommit } from "#test/support/releases.ts";
 import { progressOf } from "./harness/progress.ts";
 import { comparisonOf, tableOf } from "./harness/report.ts";
 import type { Measured } from "./harness/results.ts";
@@ -74,19 +74,17 @@ function select(words: readonly string[]): Table[] {
 const scalingOf = (words: readonly string[]): (() => Promise<string>)[] =>
   Object.entries(SCALING).flatMap(([name, benchmark]) => (words.some((word) => name.startsWith(word)) ? [benchmark] : []));
 
+/** `name` is the path of a binary, or else a commit. */
 async function binaryOf(name: string): Promise<string> {
-  if (isRelease(name)) return await releaseBinary(name, "aot");
-  if (!existsSync(name))
-    throw new Error(`--against ${name}: give a release's commit from docs/reference/COMPATIBILITY.md, or the path of a binary`);
-  return resolve(name);
+  return existsSync(name) ? resolve(name) : await buildCommit(name, "aot");
 }
 
-/** The binaries by their labels: a release's version, "itself" for the binary under test, or else the path. */
+/** The binaries by their labels: a commit's version, "itself" for the binary under test, or else the path. */
 async function binariesOf(names: readonly string[]): Promise<Record<string, string>> {
   const binaries: Record<string, string> = {};
   for (const name of names) {
     const binary = await binaryOf(name);
-    const label = isRelease(name) ? (await versionOf(binary)).version : name;
+    const label = existsSync(name) ? name : (await versionOf(binary)).version;
     binaries[binary === resolve(KISEKI) ? "itself" : label] = binary;
   }
   return binaries;
@@ -127,7 +125,7 @@ await new Command("scripts/bench")
   .option("--no-peers", "measure only kiseki")
   .option(
     "--against <binary>",
-    "also compare with another binary, or a release by its commit; can be repeated",
+    "also compare with another binary, or a commit of this repository; can be repeated",
     (name: string, earlier: string[]) => [...earlier, name],
     [],
   )

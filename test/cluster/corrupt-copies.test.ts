@@ -15,7 +15,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
-import { releaseBinary } from "../support/releases.ts";
 import { untilHousekeeping } from "./housekeeping.ts";
 
 afterEach(cleanUp);
@@ -76,10 +75,9 @@ test("[SNAP-5, CHECK-2, CLUSTER-9] a corrupt replica is found by a reader, by --
   const replica = cluster.node(name);
 
   let hasLogged = await corrupt(replica, "history", ...NO_SCRUB);
-  const binary = await releaseBinary("9cc5e22");
   // Every second mount chooses the replica, and uses it once it is connected.
   await until(async () => {
-    const reader = await TestMount.mount(cluster, { binary, args: ["-o", "snapshot=v1"] });
+    const reader = await TestMount.mount(cluster, { args: ["-o", "snapshot=v1"] });
     expect(await sh(reader, "ls e; sleep 0.3; test -e none || sleep 0.3; cat d/f")).toBe(OLD);
     await reader.unmount();
     return hasLogged(FOUND);

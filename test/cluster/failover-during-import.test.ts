@@ -1,13 +1,13 @@
 /**
  * Failovers while two projects import small files, with 30 ms to etcd. Their entries have many parts, which travel in parallel, so a kill
- * leaves some in etcd. Each node follows and takes over the other's log, also when one is of an earlier release.
+ * leaves some in etcd. Each node follows and takes over the other's log, also when one is of the last release.
  */
 import { afterEach, expect, test } from "bun:test";
 import { mkdir, open, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { cleanUp, KISEKI, runOk, TestMount } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -31,23 +31,20 @@ async function runImport(root: string, project: string, synced: Map<string, numb
   }
 }
 
-const LONG_PEERS = [
-  ["this release", null],
-  ["0.9.0", "b89ec4c"],
-] as const;
-
-test.each([["0.8.0", "33b4492"], ...(IS_LONG ? LONG_PEERS : [])] as const)(
+test.each(["the last release", ...(IS_LONG ? ["this release"] : [])])(
   "[CLUSTER-1, CLUSTER-2] failovers to and from a node of %s end during an import, and keep every synced file",
-  async (_, release) => {
-    // An earlier release reads too slowly over that link to follow any log, so it reaches etcd directly.
-    const direct = join(tempDirectory("direct-"), "cluster.json");
-    const serve = (name: string): string[] => (name === "b" && release !== null ? ["--cluster", direct] : []);
-    const cluster = await TestCluster.start({ names: ["a"], etcd: { roundTripMs: 30 }, init: ["--replicas", "2", "--lease", "3s"], serve });
-    const { urls, directUrls } = cluster.etcd;
-    await writeFile(direct, (await readFile(cluster.file, "utf8")).replace(urls[0], directUrls[0]), { mode: 0o600 });
+  async (release) => {
+    // The first node decides the cluster's format.
+    const binary = release === "this release" ? KISEKI : await releaseBinary();
+    const cluster = await TestCluster.start({
+      names: ["a"],
+      binary,
+      etcd: { roundTripMs: 30 },
+      init: ["--replicas", "2", "--lease", "3s"],
+    });
     const site = ["--data-addr", cluster.addr, "--credentials", await cluster.credentials("t")];
     for (const project of PROJECTS) await runOk(KISEKI, ["namespace", "create", project, ...site]);
-    await cluster.add("b", undefined, release === null ? KISEKI : await releaseBinary(release));
+    await cluster.add("b", undefined, KISEKI);
     await cluster.untilHealthy();
     const mountAll = () => Promise.all(PROJECTS.map((project) => TestMount.mount(cluster, { namespace: project })));
     const mounts = await mountAll();

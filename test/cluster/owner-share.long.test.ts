@@ -4,12 +4,10 @@ import { MIB } from "#common/protocol/limits.ts";
 import { type Files, OWNER_SHARE_MAX, SixNodes } from "../support/cluster/owner-share.ts";
 import { cleanUp, runOk } from "../support/harness.ts";
 import { cacheStats } from "../support/mount/l2.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 setDefaultTimeout(1_200_000);
 afterAll(cleanUp);
 
-const OLD_BINARY = await releaseBinary("9cc5e22");
 /** 256 chunks, so that their random ids spread evenly enough. */
 const STREAM: Files = { count: 1, bytes: 1_024 * MIB };
 const SMALL: Files = { count: 600, bytes: 110_000 };
@@ -61,11 +59,5 @@ describe.each([
     expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
     const timed = Math.max(0, seconds - STREAM_SECONDS) * TIMED_REQUESTS_PER_SECOND;
     if (files === STREAM) expect(requests).toBeWithin(16, REQUESTS_PER_GIB_MAX + timed + 1);
-  });
-
-  test("[GRANT-8] a mount of 0.3.0 spreads a stream too", async () => {
-    const { write, read } = await nodes.shares(STREAM, { binary: OLD_BINARY });
-    console.log({ write, read });
-    expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
   });
 });

@@ -1,13 +1,11 @@
 /** Input as people type and save it, through the real binary: it is understood or refused, never misread. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { Fixture } from "../fixtures/fixture.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { releaseBinary } from "../support/releases.ts";
-
-/** The first caller on a machine builds the release. */
-const RELEASE_TIMEOUT_MS = 700_000;
 
 let node: TestNode;
 let directory: string;
@@ -26,15 +24,15 @@ function privateFile(name: string, content: string | Uint8Array): string {
   return path;
 }
 
-async function createTenant(binary: string, name: string, passphrase: string | Uint8Array): Promise<string> {
+async function createTenant(name: string, passphrase: string | Uint8Array): Promise<string> {
   const out = join(directory, `${name}.json`);
-  await runOk(binary, ["tenant", "create", name, "--ca", pki(), "--out", out, "--passphrase-file", privateFile("passphrase", passphrase)]);
+  await runOk(KISEKI, ["tenant", "create", name, "--ca", pki(), "--out", out, "--passphrase-file", privateFile("passphrase", passphrase)]);
   return out;
 }
 
-function open(credentials: string, passphrase: string | Uint8Array, binary = KISEKI): ReturnType<typeof run> {
+function open(credentials: string, passphrase: string | Uint8Array, { addr } = node): ReturnType<typeof run> {
   const secrets = ["--credentials", credentials, "--passphrase-file", privateFile("passphrase", passphrase)];
-  return run(binary, ["namespace", "list", "--data-addr", node.addr, ...secrets]);
+  return run(KISEKI, ["namespace", "list", "--data-addr", addr, ...secrets]);
 }
 
 const BINARY = Buffer.from("819ffec0", "hex");
@@ -44,7 +42,7 @@ const REFUSED = { status: 1, stderr: expect.stringContaining("wrong passphrase")
 
 test("[CRED-3] random bytes with a line feed cannot be set as a passphrase, but open the file that has them", async () => {
   const random = Buffer.from("810a9ffec0", "hex");
-  const credentials = await createTenant(KISEKI, "cut", random.subarray(0, 1));
+  const credentials = await createTenant("cut", random.subarray(0, 1));
   expect(await open(credentials, random)).toMatchObject(OPENED);
   const [file, out] = [privateFile("random", random), join(directory, "refused.json")];
   for (const args of [
@@ -60,26 +58,22 @@ test("[CRED-3] random bytes with a line feed cannot be set as a passphrase, but 
 });
 
 test("credentials whose passphrase is not UTF-8 do not open with different bytes", async () => {
-  const credentials = await createTenant(KISEKI, "binary", BINARY);
+  const credentials = await createTenant("binary", BINARY);
   expect(await open(credentials, OTHER_BINARY)).toMatchObject(REFUSED);
   expect(await open(credentials, BINARY)).toMatchObject(OPENED);
 });
 
-test(
-  "credentials of 49f8500 open with their passphrase files, and 49f8500 opens new ones with a text passphrase",
-  async () => {
-    const release = await releaseBinary("49f8500");
-    const marked = await createTenant(release, "old-marked", windows("secret\n"));
-    expect(await open(marked, windows("secret\n"))).toMatchObject(OPENED);
-    const binary = await createTenant(release, "old-binary", BINARY);
-    expect(await open(binary, BINARY)).toMatchObject({ status: 0, stderr: expect.stringContaining("kiseki tenant passphrase") });
-    const same = privateFile("same", BINARY);
-    await runOk(KISEKI, ["tenant", "passphrase", binary, "--passphrase-file", same, "--new-passphrase-file", same]);
-    expect(await open(binary, OTHER_BINARY)).toMatchObject(REFUSED);
-    expect(await open(await createTenant(KISEKI, "new-marked", windows("secret\n")), "secret", release)).toMatchObject(OPENED);
-  },
-  RELEASE_TIMEOUT_MS,
-);
+test("credentials of 49f8500 open with their passphrase files", async () => {
+  const fixture = await Fixture.unpack("49f8500-users");
+  await using own = await fixture.startNode();
+  expect(await open(fixture.path("marked.json"), windows("secret\n"), own)).toMatchObject(OPENED);
+  const binary = fixture.path("binary.json");
+  expect(await open(binary, BINARY, own)).toMatchObject({ status: 0, stderr: expect.stringContaining("kiseki tenant passphrase") });
+  const same = privateFile("same", BINARY);
+  await runOk(KISEKI, ["tenant", "passphrase", binary, "--passphrase-file", same, "--new-passphrase-file", same]);
+  expect(await open(binary, OTHER_BINARY, own)).toMatchObject(REFUSED);
+  expect(await open(await createTenant("marked", windows("secret\n")), "secret")).toMatchObject(OPENED);
+});
 
 test("credentials saved on Windows open, and a wrong field is named", async () => {
   const text = readFileSync(await node.credentials("t"), "utf8");

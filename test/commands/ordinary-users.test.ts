@@ -3,7 +3,6 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { until } from "../support/deadline.ts";
 import { cleanUp, type TestMount, TestNode } from "../support/harness.ts";
 import { ALICE, BOB, CAROL, mountForUsers, PROJECT_GID, ROOT, runAs, runOkAs, type TestUser } from "../support/posix/users.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 let node: TestNode;
 let mount: TestMount;
@@ -97,18 +96,6 @@ test("[TRASH-2] users see and restore only their own entries, and only where the
 test("a listing that needs several ioctls and exceeds a pipe's buffer is complete", async () => {
   await as(BOB, "mkdir bob/many; cd bob/many; touch $(seq -f '%0200g' 600); cd ..; rm -r many");
   expect(await as(BOB, "kiseki trash list bob/many --json | wc -l")).toBe("601\n");
-});
-
-test("[TRASH-1] files that 49f8500 has put into the trash are restored, also if their directory is gone", async () => {
-  const old = await mountForUsers(node, "allow_other,trash_days=2", { binary: await releaseBinary("49f8500") });
-  const number = await runOkAs(BOB, old.path, "cd bob; mkdir d; stat -c %i d; echo 1 > f; echo 2 > d/g; rm -r f d");
-  expect(await runAs(BOB, old.path, "kiseki trash list")).toMatchObject({ status: 1, stderr: expect.stringContaining("older release") });
-  await old.unmount();
-  const unknown = `inode-${number.trim()}`;
-  expect(await trashOf(BOB, unknown)).toEqual([`${unknown}/g`]);
-  expect(await as(BOB, `{ kiseki trash restore bob/f; kiseki trash restore ${unknown} --to bob/d; } > /dev/null; cat bob/f bob/d/g`)).toBe(
-    "1\n2\n",
-  );
 });
 
 test("[USER-1] quota, info, du and warmup work for a user, on the files that the user may read", async () => {

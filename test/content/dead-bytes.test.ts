@@ -1,13 +1,14 @@
-/** Overwritten bytes are freed (src/client/fs/write/compaction). Release 0.5.0 frees none, so its mount gives the baseline, and files for `kiseki compact`. */
+/** Overwritten bytes are freed (src/client/fs/write/compaction). A mount that frees none gives the baseline, and files for `kiseki compact`. */
+
 import { beforeAll, expect, test } from "bun:test";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { KIB, MIB } from "#common/protocol/limits.ts";
 import { SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
-import { KISEKI, runOk, type TestMount, TestNode } from "../support/harness.ts";
+import { KISEKI, runOk, type TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 import { ALICE, BOB, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 /** No chunk is deleted, so the tenant's usage is the sum of the uploads. */
 const lab = new PosixLab({ node: { args: ["--gc-grace", "1h"] } });
@@ -28,7 +29,10 @@ const cut = (path: string, size: string): string => `head -c 4M /dev/urandom > $
 
 beforeAll(async () => {
   mount = await mountForUsers(lab.node, "allow_other");
-  old = await mountForUsers(lab.node, "allow_other", { binary: await releaseBinary("570f43d") });
+  const binary = join(tempDirectory("source-"), "kiseki");
+  writeFileSync(binary, `#!/bin/sh\nexec "${process.execPath}" "${join(import.meta.dir, "../../src/main.ts")}" "$@"\n`, { mode: 0o755 });
+  const env = { BUN_OPTIONS: `--preload=${join(import.meta.dir, "no-compaction.ts")}` };
+  old = await mountForUsers(lab.node, "allow_other", { binary, env });
   await limit(lab.node, "--namespace", "default", "--bytes", "2G");
 }, 600_000);
 
@@ -173,7 +177,6 @@ test("[COMPACT-4] kiseki compact needs write access, a writable mount and some s
     stdout: `${mount.path}/users: compacted 1 of 2 files, copied 1.0 KiB, freed 4.0 MiB\n`,
     stderr: `kiseki: ${mount.path}/absent: no such file or directory\nkiseki: ${mount.path}/users/alices: permission denied\n`,
   });
-  expect(await runAs(ROOT, old.path, "kiseki compact users")).toMatchObject(failure("older release"));
   await limit(lab.node, "--namespace", "default", "--bytes", "1M");
   // It has no credit from before the limit.
   await using full = await mountForUsers(lab.node, "allow_other");

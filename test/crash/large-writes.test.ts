@@ -88,8 +88,8 @@ test("[CRASH-1] a WRITE succeeds although the mount process is killed while the 
   expect(await writer.exited).toBe(0);
 });
 
-test("large writes continue across live upgrades from 0.7.0 and back", async () => {
-  const binary = await releaseBinary("b296cb5");
+test("large writes continue across live upgrades from the last release and back", async () => {
+  const binary = await releaseBinary();
   const mount = await TestMount.mount(node, { tenant: "upgraded", binary });
   await expectWritesToSurvive(mount, "upgraded", [replaceBy(KISEKI), replaceBy(KISEKI), replaceBy(binary)]);
 });

@@ -1,12 +1,13 @@
 /** What the size of a volume limits, and the size of its snapshots. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, statfsSync } from "node:fs";
 import { join } from "node:path";
 import { AccessMode } from "#csi/grpc/csi_pb.ts";
 import { Code } from "#csi/grpc/status.ts";
+import { Fixture } from "../fixtures/fixture.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { releaseBinary } from "../support/releases.ts";
 import { adminJson, asAdmin, TestController } from "./support/controller.ts";
 
 const MIB = 2 ** 20;
@@ -103,53 +104,26 @@ test("[VOLUME-8] a snapshot is restored into exactly its size, also that of a fu
   for (const name of ["100", "rest"]) expect(readFileSync(join(copy.path, name)).equals(readFileSync(join(mount.path, name)))).toBe(true);
 });
 
-test("[VOLUME-8] a volume of 0.4.0 limits its live data after the upgrade, and keeps its limit in a rollback", async () => {
-  const binary = await releaseBinary("01afa83");
-  const own = await TestNode.start({ binary });
-  const [earlier, current] = [(await TestController.start(own, { binary })).csi, (await TestController.start(own)).csi];
-  const switchTo = async (next: string): Promise<void> => {
-    await own.stop();
-    own.binary = next;
-    await own.restart();
-  };
-  const usedBytes = async (): Promise<number> => (await limitOf(own, "old")).used.bytes;
-  await earlier.createVolume(request("old", VOLUME_BYTES));
-  expect((await current.createVolume(request("old", VOLUME_BYTES))).volume?.volumeId).toBe("old");
-  await using mount = await TestMount.mount(own, { namespace: "old" });
-  const replaceUnderSnapshot = async (name: string): Promise<bigint | undefined> => {
-    expect(await dd(join(mount.path, name), 4)).toMatchObject(WRITTEN);
-    const { snapshot } = await current.createSnapshot({ sourceVolumeId: "old", name });
-    await remove(mount, name);
-    return snapshot?.sizeBytes;
-  };
-  expect(await replaceUnderSnapshot("a")).toBe(0n);
-  expectMib(await usedBytes(), 4);
+test("[VOLUME-8] a volume of 0.4.0 limits its live data, and its snapshots and long ids keep working", async () => {
+  const fixture = await Fixture.unpack("01afa83-volumes");
+  const own = await fixture.startNode();
+  const { csi: current } = await TestController.start(own);
+  await until(async () => (await limitOf(own, "before")).used.bytes < OVERHEAD_MAX_BYTES, "the count of the history");
+  expect((await limitOf(own, "before")).bytes).toBe(VOLUME_BYTES);
+  expect((await current.createVolume(request("before", VOLUME_BYTES))).volume?.volumeId).toBe("before");
+  await using mount = await TestMount.mount(own, { namespace: "before" });
+  expect(await dd(join(mount.path, "new"), 4)).toMatchObject(WRITTEN);
+  await current.createSnapshot({ sourceVolumeId: "before", name: "b" });
+  const { entries } = await current.listSnapshots({ sourceVolumeId: "before" });
+  expect(entries.map(({ snapshot }) => Number(snapshot?.sizeBytes) >> 20).sort()).toEqual([0, 0, 4]);
+  await current.createVolume(request("restored", VOLUME_BYTES, "before@csi.a"));
+  expectMib((await limitOf(own, "restored")).used.bytes, 1 / 4);
 
-  await switchTo(KISEKI);
-  await until(async () => (await usedBytes()) < OVERHEAD_MAX_BYTES, "the count of the history");
-  expectMib(Number(await replaceUnderSnapshot("b")), 4);
-
-  await switchTo(binary);
-  expect((await limitOf(own, "old")).bytes).toBe(VOLUME_BYTES);
-  expectMib(await usedBytes(), 8);
-  await replaceUnderSnapshot("c");
-  await earlier.deleteSnapshot({ snapshotId: "old@csi.a" });
-  await until(async () => (await usedBytes()) < 9 * MIB, "the purge");
-
-  await switchTo(KISEKI);
-  expectMib(await usedBytes(), 0);
-  const sizes = (await current.listSnapshots({ sourceVolumeId: "old" })).entries.map(({ snapshot }) => Number(snapshot?.sizeBytes) >> 20);
-  expect(sizes).toEqual([4, 0]);
-  await current.createVolume(request("restored", VOLUME_BYTES, "old@csi.c"));
-  expectMib((await limitOf(own, "restored")).used.bytes, 4);
-
-  const long = { sourceVolumeId: "old", name: "n".repeat(100) };
-  const { snapshotId = "" } = (await earlier.createSnapshot(long)).snapshot ?? {};
-  expect((await current.createSnapshot(long)).snapshot?.snapshotId).toBe(snapshotId);
+  const { name, snapshotId, volumeId } = await Bun.file(fixture.path("view.json")).json();
+  expect((await current.createSnapshot({ sourceVolumeId: "before", name: "n".repeat(100) })).snapshot?.snapshotId).toBe(snapshotId);
   const readers = [{ mount: {}, accessMode: { mode: AccessMode.MULTI_NODE_READER_ONLY } }];
-  const view = { ...request(`pvc-${crypto.randomUUID()}`, MIB, snapshotId), volumeCapabilities: readers };
-  const volumeId = (await earlier.createVolume(view)).volume?.volumeId;
-  expect([volumeId?.length, (await current.createVolume(view)).volume?.volumeId]).toEqual([149, volumeId]);
+  const view = { ...request(name, MIB, snapshotId), volumeCapabilities: readers };
+  expect([volumeId.length, (await current.createVolume(view)).volume?.volumeId]).toEqual([152, volumeId]);
   await current.deleteVolume({ volumeId });
   await current.deleteSnapshot({ snapshotId });
   expect((await current.listSnapshots({ snapshotId })).entries).toEqual([]);

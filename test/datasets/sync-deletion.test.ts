@@ -13,7 +13,7 @@ beforeAll(async () => {
   node = await TestNode.start();
 });
 
-const RELEASED = await releaseBinary("01afa83");
+const RELEASED = await releaseBinary();
 const OVERLAP = /^2 kiseki: .* overlap; .*\n$/;
 
 test("[SYNC-7] an overlap is found behind any mount of the namespace, but not in a snapshot or a namesake", async () => {

@@ -11,7 +11,7 @@ let other: TestMount;
 let released: string;
 
 beforeAll(async () => {
-  released = await releaseBinary("6b1f529");
+  released = await releaseBinary();
   node = await TestNode.start();
   other = await TestMount.mount(node);
 });

@@ -5,7 +5,6 @@ import { dirname } from "node:path";
 import { Dialog, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 import { ALICE, ROOT, runAs, runOkAs, type TestUser } from "../support/posix/users.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 const lab = new PosixLab();
 const LINK = py`
@@ -48,22 +47,15 @@ lab.same(
   { shows: ["directory: ok", "exchange: EINVAL", "not empty: ENOTEMPTY"] },
 );
 
-test("[ATTR-6] the birth time is the time of creation, outlasts changes by 49f8500, and is absent for that release's files", async () => {
-  const old = await TestMount.mount(lab.node, { binary: await releaseBinary("49f8500") });
+test("[ATTR-6] the birth time is the time of creation, and outlasts changes on another mount", async () => {
+  await using other = await TestMount.mount(lab.node);
   const sh = ({ path }: TestMount, script: string): Promise<string> => runOkAs(ROOT, path, script);
   const born = await sh(lab.mount, "mkdir born; cd born; mkdir d; mkfifo p; ln -s p l; mknod c c 300 70000; set -C; : > f; stat -c %y *");
-  expect(
-    await sh(
-      old,
-      "cd born; echo more >> f; chmod 700 d f p c; touch -h *; stat -c '%F %t:%T' c d; readlink l; cat f; mkdir ../old; : > ../old/f",
-    ),
-  ).toBe("character special file 12c:11170\ndirectory 0:0\np\nmore\n");
+  const change = "cd born; echo more >> f; chmod 700 d f p c; touch -h *; stat -c '%F %t:%T' c d; readlink l; cat f";
+  expect(await sh(other, change)).toBe("character special file 12c:11170\ndirectory 0:0\np\nmore\n");
   expect(await sh(lab.mount, "stat -c %w born/*")).toBe(born);
-  expect(await sh(lab.mount, "stat --cached=never -c '%w %t:%T %s' born/c old/f | cut -d ' ' -f 4-; stat -c %w old old/f")).toBe(
-    "12c:11170 0\n\n-\n-\n",
-  );
-  await old.unmount();
-}, 900_000);
+  await other.unmount();
+});
 
 /** Changes an overlay in every way that needs something of the upper directory, and shows the result before and after a remount. */
 const OVERLAY_WORK = `

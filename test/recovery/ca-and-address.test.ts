@@ -22,9 +22,8 @@ const CHANGES = [
   "tenant grant t --namespace default --expires 1h --out grant.json --json",
 ];
 const IRREVERSIBLE = ["tenant replace-key t --out next.json", "tenant revoke t --all", "tenant shred t --yes"];
-const BINARIES = IS_LONG ? [KISEKI, await releaseBinary("33b4492"), await releaseBinary("b296cb5")] : [KISEKI];
-/** kiseki clients warns of a node of 0.7.0, whichever way it is named. */
-const QUIET_SUCCESS = { status: 0, stderr: expect.stringMatching(/^(kiseki: warning: the node is older than 0\.8\.0.*\n)?$/) };
+const BINARIES = IS_LONG ? [KISEKI, await releaseBinary()] : [KISEKI];
+const QUIET_SUCCESS = { status: 0, stderr: "" };
 
 const words = (text: string): string[] => text.split(" ");
 const saying = (status: number, text: string) => ({ status, stderr: expect.stringContaining(text) });
@@ -188,11 +187,8 @@ test.each(BINARIES)("[DRILL-1, DRILL-3] a stopped member names its cluster, and 
   expect(await limit(restored, site.addr)).toMatchObject(saying(2, "another site"));
   expect(await limit(b.dataDir, drill.addr)).toMatchObject(saying(2, "another site"));
   expect(await limit(a.dataDir, drill.addr)).toMatchObject(saying(3, "another site"));
-  // Earlier releases neither record where their directory was, nor list their stopped members.
-  if (binary === KISEKI) {
-    expect(await limit(copyOf(a.dataDir), site.addr)).toMatchObject(saying(3, "another site"));
-    expect(await limit(b.dataDir, a.addr)).toMatchObject(QUIET_SUCCESS);
-  }
+  expect(await limit(copyOf(a.dataDir), site.addr)).toMatchObject(saying(3, "another site"));
+  expect(await limit(b.dataDir, a.addr)).toMatchObject(QUIET_SUCCESS);
   expect(await limit(b.dataDir, site.addr)).toMatchObject(QUIET_SUCCESS);
   const command = operator(a.dataDir, site.addr, credentials);
   for (const line of [...READS, ...CHANGES, "tenant revoke t --all", "tenant shred t --yes"])

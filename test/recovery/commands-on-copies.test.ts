@@ -139,7 +139,7 @@ test("[DRILL-1] a copy changes nothing in the live node's store", async () => {
   expect([...s3.bucket.objects.keys()].filter((key) => /_placement\/u|^own\//.test(key))).toEqual([]);
 });
 
-const BINARIES = IS_LONG ? [KISEKI, await releaseBinary("b296cb5")] : [KISEKI];
+const BINARIES = IS_LONG ? [KISEKI, await releaseBinary()] : [KISEKI];
 
 test.each(BINARIES)("[DRILL-1] a copy of hard links, or one at the same address in a container, is refused: %#", async (binary) => {
   await using node = await TestNode.start({ binary });

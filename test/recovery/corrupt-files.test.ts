@@ -18,7 +18,7 @@ import { Site } from "./site.ts";
 
 afterEach(cleanUp);
 
-const PREVIOUS = await releaseBinary("6b1f529");
+const PREVIOUS = await releaseBinary();
 
 const status = (node: TestNode) => run(KISEKI, ["status", "--data-dir", node.dataDir]);
 const limit = (node: TestNode, ...options: string[]) => run(KISEKI, ["tenant", "limit", "t", "--data-dir", node.dataDir, ...options]);

@@ -1,16 +1,15 @@
-/** Recoveries that need several disks, or begin with an earlier release. */
+/** Recoveries that need several disks, or begin with the data of an earlier release. */
+
 import { afterAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { Fixture } from "../fixtures/fixture.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp } from "../support/harness.ts";
 import { textOrEmpty } from "../support/live-files.ts";
-import { releaseBinary } from "../support/releases.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "./site.ts";
 
 afterAll(cleanUp);
-
-const OLD_BINARY = await releaseBinary("49f8500");
 
 test("[BACKUP-9] if no disk has every tenant, a recovery names the missing ones, and merges several disks", async () => {
   const site = await Site.create(["--replicas", "1"]);
@@ -30,20 +29,10 @@ test("[BACKUP-9] if no disk has every tenant, a recovery names the missing ones,
   await site.kill();
 });
 
-test("a cluster of an earlier release refuses an empty etcd, and upgrades on its own etcd with no step", async () => {
-  const site = await Site.create();
-  const a = await site.start("a", newDirectory(), [], OLD_BINARY);
-  const credentials = await a.credentials("t");
-  const sums = await inMount(site.addr, credentials, `${writeFiles("f", 2)}; ${SUMS}`);
-  await a.stop();
-  const snapshot = await site.etcd.snapshot();
-  await site.etcd.replace(null);
-  expect(await serveOnce(a.dataDir, site.as("a"))).toMatchObject(refused("it is empty, and"));
-  expect(await serveOnce(newDirectory(), site.as("b"))).toMatchObject(refused("is in use by other metadata"));
-  await site.etcd.replace(snapshot);
-  await site.start("a", a.dataDir);
-  await site.untilHealthy();
-  expect(await inMount(site.addr, credentials, SUMS)).toBe(sums);
-  await site.untilRecorded();
-  await site.kill();
+test("a cluster of 49f8500 refuses an empty etcd", async () => {
+  const fixture = await Fixture.unpack("49f8500-cluster");
+  const file = await fixture.startEtcd("empty");
+  const as = (name: string): string[] => ["--cluster", file, "--node-id", name];
+  expect(await serveOnce(fixture.path("a"), as("a"))).toMatchObject(refused("it is empty, and"));
+  expect(await serveOnce(newDirectory(), as("d"))).toMatchObject(refused("is in use by other metadata"));
 });

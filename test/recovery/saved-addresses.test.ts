@@ -1,7 +1,7 @@
 // @needs etcd, etcdctl
 /** The addresses that mounts save in cache_dir lead to their own cluster, and never to a restored copy or its original. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { cpSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { cpSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
@@ -23,13 +23,13 @@ let restored: string;
 let saved: string;
 
 const mountOfA = (cacheDir: string, binary = KISEKI) => TestMount.mount(a, { cacheDir, binary });
-const filesIn = (cacheDir: string, prefix: string): string[] =>
+const filesIn = (cacheDir: string): string[] =>
   readdirSync(cacheDir)
-    .filter((name) => name.startsWith(prefix) && name.endsWith(".json"))
+    .filter((name) => name.startsWith("site-") && name.endsWith(".json"))
     .map((name) => join(cacheDir, name));
-const untilSaved = (cacheDir: string, prefix: string, nodes: TestNode[]): Promise<void> =>
+const untilSaved = (cacheDir: string, nodes: TestNode[]): Promise<void> =>
   until(
-    () => filesIn(cacheDir, prefix).some((file) => nodes.every(({ addr }) => readFileSync(file, "utf8").includes(addr))),
+    () => filesIn(cacheDir).some((file) => nodes.every(({ addr }) => readFileSync(file, "utf8").includes(addr))),
     "the nodes to be saved",
   );
 
@@ -40,10 +40,9 @@ function list(address: string, cacheDir: string) {
   return run(KISEKI, ["run", path, ...options, "--", "ls", path]);
 }
 
-/** `prefix` "nodes-" leaves only the file that releases before 0.9.0 write. */
-function copyOfSaved(prefix = ""): string {
+function copyOfSaved(): string {
   const cacheDir = tempDirectory("cache-");
-  for (const file of filesIn(saved, prefix)) cpSync(file, file.replace(saved, cacheDir));
+  for (const file of filesIn(saved)) cpSync(file, file.replace(saved, cacheDir));
   return cacheDir;
 }
 
@@ -56,7 +55,7 @@ beforeAll(async () => {
   await runOk(KISEKI, ["backup", "--cluster", site.file, "--data-dir", a.dataDir, "--to", backup]);
   await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", site.file]);
   await runOk("touch", [join(mount.path, "after-backup")]);
-  for (const prefix of ["site-", "nodes-"]) await untilSaved(saved, prefix, [a, b, c]);
+  await untilSaved(saved, [a, b, c]);
   await mount.unmount();
 });
 
@@ -68,12 +67,11 @@ test("[DRILL-5] a mistyped address does not lead to production", async () => {
 });
 
 test("[DRILL-5] a live upgrade finds the cluster while the configured node is down, and so does the next mount", async () => {
-  const [cacheDir, earlier] = [tempDirectory("cache-"), IS_LONG ? await releaseBinary("33b4492") : KISEKI];
+  const [cacheDir, earlier] = [tempDirectory("cache-"), IS_LONG ? await releaseBinary() : KISEKI];
   await using mount = await mountOfA(cacheDir, earlier);
   await a.stop();
-  await until(() => filesIn(cacheDir, "").every((file) => !readFileSync(file, "utf8").includes(a.addr)), "node a to be dropped");
-  await untilSaved(cacheDir, "nodes-", [b, c]);
-  for (const file of filesIn(cacheDir, "site-")) rmSync(file);
+  await until(() => filesIn(cacheDir).every((file) => !readFileSync(file, "utf8").includes(a.addr)), "node a to be dropped");
+  await untilSaved(cacheDir, [b, c]);
   // The second replacement is a rollback.
   for (const binary of [KISEKI, earlier]) await runOk(binary, ["mount", "--replace", mount.path]);
   expect(await run("ls", [mount.path])).toMatchObject(PRODUCTION);
@@ -82,8 +80,8 @@ test("[DRILL-5] a live upgrade finds the cluster while the configured node is do
 });
 
 test("[DRILL-5] a stopped node's address finds the cluster that has listed it", async () => {
-  expect(await list(a.addr, copyOfSaved("nodes-"))).toMatchObject(PRODUCTION);
-  expect(await list(`${a.addr},127.0.0.1:${await freePort()}`, copyOfSaved("site-"))).toMatchObject(PRODUCTION);
+  expect(await list(a.addr, copyOfSaved())).toMatchObject(PRODUCTION);
+  expect(await list(`${a.addr},127.0.0.1:${await freePort()}`, copyOfSaved())).toMatchObject(PRODUCTION);
 });
 
 test("[DRILL-5] an address that a drill has taken over leads neither to production nor from it", async () => {
@@ -91,7 +89,7 @@ test("[DRILL-5] an address that a drill has taken over leads neither to producti
   const drill = await TestNode.start({ dataDir: restored, args: ["--listen", a.addr] });
   await using mount = await mountOfA(cacheDir);
   expect(await run("ls", [mount.path])).toMatchObject({ status: 0, stdout: "" });
-  await until(() => filesIn(cacheDir, "site-").every((file) => !readFileSync(file, "utf8").includes(b.addr)), "node b to be dropped");
+  await until(() => filesIn(cacheDir).every((file) => !readFileSync(file, "utf8").includes(b.addr)), "node b to be dropped");
   await mount.unmount();
   await drill.stop();
   expect(await list(a.addr, cacheDir)).toMatchObject(UNREACHABLE);

@@ -23,12 +23,12 @@ test.each(IS_LONG ? [4_000, 40_000] : [4_000])(
     };
     const alone = await job();
     await using writer = await TestMount.mount(node, { namespace: "dataset" });
-    await using earlier = await TestMount.mount(node, { namespace: "dataset", binary: await releaseBinary("0790f0e") });
+    await using earlier = await TestMount.mount(node, { namespace: "dataset", binary: await releaseBinary() });
     const files = 0.6 * max;
     await fill(join(writer.path, "read"), files);
     expect(await walk(earlier.path)).toBe(files);
     await fill(join(writer.path, "written"), files);
-    expect(await runOk(await releaseBinary("0790f0e"), ["status", ...(await mountArguments(node))])).toContain("  ok\n");
+    expect(await runOk(await releaseBinary(), ["status", ...(await mountArguments(node))])).toContain("  ok\n");
     expect(await leaseCount(node)).toBeWithin(max / 2, max);
     expect(await job()).toBeLessThanOrEqual(2 * alone);
 
@@ -61,11 +61,11 @@ pages[3:6] = b"two"; os.write(written, b"two")
 pages.flush(); os.fsync(written)
 print(pages[:].decode(), os.pread(deleted, 8, 0).decode(), flush=True)`;
 
-test.each(IS_LONG ? ["this release", "0790f0e", "570f43d"] : ["this release"])(
+test.each(IS_LONG ? ["this release", "the last release"] : ["this release"])(
   "[NODE-6] open, written and mapped files of %s stay coherent and keep their data when their leases are reclaimed",
   async (release) => {
     await using node = await startNode(64);
-    await using mount = await TestMount.mount(node, release === "this release" ? {} : { binary: await releaseBinary(release) });
+    await using mount = await TestMount.mount(node, release === "this release" ? {} : { binary: await releaseBinary() });
     await using other = await TestMount.mount(node);
     const holder = new Dialog("python3", ["-c", HOLDER, mount.path]);
     const onOther = (script: string): Promise<string> => runOk("bash", ["-ec", `cd "$0"; ${script}`, other.path]);

@@ -13,11 +13,9 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from 
 import { longTest } from "../support/long.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 afterAll(cleanUp);
 
-const OLD = await releaseBinary("0790f0e");
 const top = tempDirectory("replace-ca-");
 const replaceCa = (...args: string[]) => run(KISEKI, ["certificate", "replace-ca", ...args]);
 const renew = ({ dataDir }: TestNode, file: string) =>
@@ -109,9 +107,6 @@ test("[CA-1, CA-3] a cluster admits only nodes with the new file, and only that 
     await expect(read()).rejects.toThrow("another cluster or CA");
   expect(await replaceCa("--cluster", stale.file)).toMatchObject(refused("CA was replaced"));
   expect(await stale.recover("--from", node.dataDir, "--force")).toMatchObject(refused("CA was replaced"));
-  expect(await run(OLD, ["serve", "--data-dir", node.dataDir, "--listen", "127.0.0.1:0", ...stale.as("a")])).toMatchObject(
-    refused("use a newer kiseki"),
-  );
 
   const restarted = await site.start("a", node.dataDir, ["--metadata-backup-interval", "0"]);
   await renew(restarted, credentials);

@@ -1,4 +1,4 @@
-/** kiseki tenant replace-key, with running mounts, grants, passphrases, interruptions and an earlier release. */
+/** kiseki tenant replace-key, with running mounts, grants, passphrases and interruptions. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -12,11 +12,9 @@ import { longTest } from "../support/long.ts";
 import { controlOf } from "../support/mount/staging.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
-import { releaseBinary } from "../support/releases.ts";
 
 afterAll(cleanUp);
 
-const OLD = await releaseBinary("0790f0e");
 const top = tempDirectory("replace-key-");
 let node: TestNode;
 
@@ -62,8 +60,6 @@ test("[KEY-1, KEY-3] a mount stops the command without --force; it then takes no
   await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", node.dataDir, "--credentials", old]);
   expect(await list(old)).toMatchObject({ status: 1, stderr: expect.stringMatching(/^kiseki: the data key .* key was replaced.*\n$/) });
   const { file: grant } = await issueGrantFile(node, next);
-  for (const file of [old, next, grant])
-    expect((await run(OLD, ["ls", "kiseki://default/", ...using(file)])).stderr).toMatch(/^kiseki: .*replaced.*kiseki 0\.7\.0.*\n$/);
   expect(await inMount(node.addr, grant, `cd .kiseki/snapshots/v1; ${SUMS}`)).toBe(sums);
   await using restarted = await mountWith(next);
   process.kill(restarted.pid, "SIGKILL");

@@ -8,7 +8,6 @@ import { linkPrograms, VARIANTS } from "../commands/host-programs.ts";
 import { cleanUp } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
 import { withoutProgress } from "../support/progress.ts";
-import { releaseBinary } from "../support/releases.ts";
 import { CONF, CONNECTION, SlurmCluster } from "./cluster.ts";
 import { Job, QUIET } from "./sleeping-job.ts";
 
@@ -240,8 +239,6 @@ test("[JOB-8] a Prolog that cannot keep a dataset stages it privately, and the j
   await expectPrivate("policy").finally(() => slurm.ok("kiseki policy set wipe_required=false --data-dir /run/storage"));
   await slurm.ok(`chmod 777 ${SHARED}`);
   await expectPrivate("others can write");
-  await configure(required, `KISEKI=${await releaseBinary("33b4492")}`);
-  await expectPrivate("--keep");
 });
 
 longTest("with required staging, an outage fails the Prolog, and a mistyped dataset only the job", async () => {

@@ -13,7 +13,7 @@ import { sh, snapshot, treeOf } from "./support.ts";
 
 afterAll(cleanUp);
 
-const RELEASED = await releaseBinary("9cc5e22");
+const RELEASED = await releaseBinary();
 let node: TestNode;
 let connection: string[];
 let metricsPort: number;
@@ -81,7 +81,7 @@ test("[SNAP-9, SNAP-10] without FUSE: import, snapshot, change, diff, restore, e
   expect(await connected("ls", "kiseki://story/")).toBe("");
 });
 
-test("[SNAP-7, SNAP-8] --keep skips the snapshots that are held, mounted or granted, and 0.3.0 cannot delete a held one", async () => {
+test("[SNAP-7, SNAP-8] --keep skips the snapshots that are held, mounted or granted, also by the last release", async () => {
   await using live = await TestMount.mount(node, { namespace: "holds" });
   await sh(live, "echo data > f");
   for (const name of ["s1", "s2", "s3", "s4", "s5"]) await snapshot("create", live, name);

@@ -1,12 +1,23 @@
 /** Full metadata disks in a cluster, during writes, and as release 0.5.0 left them. */
+
+import { Database } from "bun:sqlite";
 import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { shardFile } from "../support/node/corrupt-shard.ts";
 import { smallDisk } from "../support/node/disk.ts";
-import { releaseBinary } from "../support/releases.ts";
-import { countIntact, deleteTree, fillDisk, freeMib, memoryDisk, writeSmallFiles } from "./small-files.ts";
+import {
+  countIntact,
+  deleteTree,
+  fillDisk,
+  fillDiskAndReserve,
+  freeMib,
+  memoryDisk,
+  startWithOldDatabase,
+  writeSmallFiles,
+} from "./small-files.ts";
 
 afterEach(cleanUp);
 
@@ -65,24 +76,27 @@ test.each([
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });
 
-test("[SPACE-9] with a WAL that release 0.5.0 could not checkpoint, a node serves reads, and recovers once the disk has grown", async () => {
-  const [disk, binary] = [await memoryDisk("64M"), await releaseBinary("570f43d")];
-  await using node = await TestNode.start({ dataDir: join(disk, "data"), binary });
+test("[SPACE-9] with a WAL that could not be checkpointed, as 0.5.0 left it, a node serves reads, and recovers once the disk has grown", async () => {
+  const disk = await memoryDisk("64M");
+  await using node = await startWithOldDatabase(disk);
   const first = await TestMount.mount(node);
   expect(await writeSmallFiles(join(first.path, "kept"), 30)).toEqual([]);
-  expect((await writeSmallFiles(join(first.path, "set"))).join()).toContain("ENOSPC");
-  // That release accepted writes that it could not store.
-  await run(KISEKI, ["umount", "--force", first.path]);
-  await node.stop();
-  await fillDisk(disk);
-  node.binary = KISEKI;
+  {
+    // No checkpoint can pass an open read transaction.
+    using reader = new Database(shardFile(node), { readonly: true });
+    reader.run("BEGIN; SELECT count(*) FROM records");
+    expect(await writeSmallFiles(join(first.path, "many"), 750)).toEqual([]);
+    await first.unmount();
+    await node.kill();
+  }
+  await fillDiskAndReserve(disk, node);
   await node.restart();
   await using mount = await TestMount.mount(node);
   expect(await countIntact(join(mount.path, "kept"))).toBe(30);
   await runOk("mount", ["-o", "remount,size=128M", disk]);
-  await until(async () => (await run("rm", ["-r", join(mount.path, "set")])).status === 0, "deletions to work");
+  await until(async () => (await run("rm", ["-r", join(mount.path, "many")])).status === 0, "deletions to work");
   const status = () => run(KISEKI, ["status", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
-  await until(async () => /shrink the databases by [3-6]\d/.test((await status()).stdout), "the records to be deleted");
+  await until(async () => /shrink the databases by 2\d/.test((await status()).stdout), "the records to be deleted");
   await node.restart("SIGTERM", ["--rewrite-metadata"]);
   expect(await countIntact(join(mount.path, "kept"))).toBe(30);
   await until(() => freeMib(disk) > 100, "the space to return");

@@ -4,6 +4,7 @@ import { afterEach, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
+import { Fixture } from "../fixtures/fixture.ts";
 import { giveToNodeUser, inMount, rootsFiles, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
@@ -11,7 +12,16 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/har
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
-import { countIntact, deleteTree, fillDisk, freeMib, memoryDisk, writeSmallFiles } from "./small-files.ts";
+import {
+  countIntact,
+  deleteTree,
+  fillDisk,
+  fillDiskAndReserve,
+  freeMib,
+  memoryDisk,
+  startWithOldDatabase,
+  writeSmallFiles,
+} from "./small-files.ts";
 
 afterEach(cleanUp);
 
@@ -56,17 +66,16 @@ test("[SPACE-9, SPACE-10, SPACE-11] with S3, small files fill the disk: the node
   await runOk(KISEKI, ["serve", "--verify", "--data-dir", node.dataDir], { env: SCRIPTED_KEYS });
 });
 
-test("[SPACE-10] a database of 0.5.0 is rewritten on a full disk when status advises it, and still opens in 0.5.0", async () => {
-  const [disk, binary] = [await memoryDisk("128M"), await releaseBinary("570f43d")];
-  await using node = await TestNode.start({ dataDir: join(disk, "data"), binary });
+test("[SPACE-10] a database of 0.5.0 is rewritten on a full disk when status advises it, and opens after a rollback", async () => {
+  const disk = await memoryDisk("128M");
+  await using node = await startWithOldDatabase(disk);
   const mount = await TestMount.mount(node);
   const at = (name: string): string => join(mount.path, name);
-  expect(await Promise.all([writeSmallFiles(at("set"), 750), writeSmallFiles(at("kept"), 30)])).toEqual([[], []]);
+  expect(await Promise.all([writeSmallFiles(at("many"), 750), writeSmallFiles(at("kept"), 30)])).toEqual([[], []]);
   await node.stop();
-  await fillDisk(disk);
-  node.binary = KISEKI;
+  await fillDiskAndReserve(disk, node);
   await node.restart();
-  await deleteTree(at("set"));
+  await deleteTree(at("many"));
   await until(async () => /--rewrite-metadata .* 2\d(\.\d)? MiB/.test(await statusOf(node)), "the advice");
   expect(databaseMib(node)).toBeGreaterThan(22);
   await runOk("rm", [join(disk, "filler")]);
@@ -79,7 +88,7 @@ test("[SPACE-10] a database of 0.5.0 is rewritten on a full disk when status adv
   expect(await statusOf(node)).not.toContain("--rewrite-metadata");
   await mount.unmount();
 
-  node.binary = binary;
+  node.binary = await releaseBinary();
   await node.restart();
   await using again = await TestMount.mount(node);
   expect(await countIntact(join(again.path, "kept"))).toBe(30);
@@ -89,12 +98,10 @@ test("[SPACE-10] a database of 0.5.0 is rewritten on a full disk when status adv
 });
 
 test("a node that root starts in another user's directory leaves no file of root's, even if it is killed", async () => {
-  await using node = await TestNode.start({ binary: await releaseBinary("570f43d") });
+  await using node = await (await Fixture.unpack("570f43d-pool")).startNode();
   const credentials = await node.credentials("t");
-  await inMount(node.addr, credentials, writeFiles("old", 1));
   await node.stop();
   await giveToNodeUser(node.dataDir);
-  node.binary = KISEKI;
   await node.restart("SIGTERM", ["--rewrite-metadata"]);
   await inMount(node.addr, credentials, writeFiles("new", 1));
   await node.stop("SIGKILL");

@@ -1,6 +1,9 @@
 /** Small files, whose content lives in the node's databases, and disks for them to fill. */
-import { mkdirSync, statfsSync } from "node:fs";
+
+import { mkdirSync, readdirSync, rmSync, statfsSync } from "node:fs";
 import { join } from "node:path";
+import { Fixture } from "../fixtures/fixture.ts";
+import type { TestNode } from "../support/harness.ts";
 import { onCleanUp, tempDirectory } from "../support/resources.ts";
 import { run, runOk } from "../support/run.ts";
 
@@ -58,4 +61,17 @@ export async function fillDisk(disk: string): Promise<void> {
 export function freeMib(path: string): number {
   const { bsize, bavail } = statfsSync(path);
   return (bsize * bavail) / 2 ** 20;
+}
+
+/** Starts a node on this disk with the data of 0.5.0, whose databases cannot shrink. */
+export async function startWithOldDatabase(disk: string): Promise<TestNode> {
+  const fixture = await Fixture.unpack("570f43d-pool");
+  await runOk("cp", ["-a", fixture.path("data"), disk]);
+  return await fixture.startNode({ dataDir: join(disk, "data") });
+}
+
+/** Fills the disk of a stopped node as under 0.5.0, which kept no reserve. */
+export async function fillDiskAndReserve(disk: string, { dataDir }: TestNode): Promise<void> {
+  for (const name of readdirSync(dataDir)) if (name.startsWith("reserve-")) rmSync(join(dataDir, name));
+  await fillDisk(disk);
 }

@@ -1,7 +1,10 @@
 /** All nodes of a cluster use one store, whatever its address leads to on each of them. Real nodes, mounts and etcd. */
+
 import { afterEach, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
@@ -133,21 +136,24 @@ longTest("[CLUSTER-20] after a move, a node refuses the old store, even if that 
   await site.start("a", a.dataDir);
 });
 
-test("[CLUSTER-19, CLUSTER-20] a cluster of 0.8.0 gets its mark only in the store that it has used, and can be rolled back", async () => {
+test("[CLUSTER-19, CLUSTER-20] a cluster from before the marks gets its mark only in the store that it has used, and can be rolled back", async () => {
   using own = new ScriptedS3();
   using other = new ScriptedS3();
-  const [site, earlier] = [await siteOn(own), await releaseBinary("33b4492")];
+  const [site, earlier] = [await siteOn(own), await releaseBinary()];
   const a = await site.start("a", newDirectory(), ["--metadata-backup-interval", "1s"], earlier);
   const credentials = await a.credentials("t");
   const sums = await inMount(a.addr, credentials, `${writeFiles("f", 2)}; ${SUMS}`);
   await until(() => own.bucket.objects.has("site/_kiseki/te/tenant-t"), "a metadata backup");
-  expect([await serveOnce(newDirectory(), [...site.as("b"), ...at(other)]), keysIn(other)]).toMatchObject([NO_CLAIM, []]);
-  const astray = await site.start("b", newDirectory(), at(other), earlier);
+  const astray = await site.start("b", newDirectory(), [], earlier);
   await astray.stop();
+  await a.stop();
+  // Releases before 0.9.0 wrote no mark.
+  await site.etcd.ctl("del", "--prefix", prefixOf(readClusterFile(site.file)) + Key.storeMark.below());
+  for (const key of keysIn(own, MARK)) own.bucket.objects.delete(key);
+  expect([await serveOnce(newDirectory(), [...site.as("c"), ...at(other)]), keysIn(other)]).toMatchObject([NO_CLAIM, []]);
   expect(await serveOnce(astray.dataDir, [...site.as("b"), ...at(other)])).toMatchObject(NO_CLAIM);
 
   // Neither a full store nor a lost claim stops the upgrade.
-  await a.stop();
   own.bucket.objects.delete(CLAIM);
   own.rule = (request) => (request.kind === "put" ? s3Error(403, "QuotaExceeded") : undefined);
   await (await site.start("b", astray.dataDir)).stop();

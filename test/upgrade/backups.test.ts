@@ -8,7 +8,7 @@ import { releaseBinary } from "../support/releases.ts";
 
 afterAll(cleanUp);
 
-const PREVIOUS = await releaseBinary("6b1f529");
+const PREVIOUS = await releaseBinary();
 
 test("[BACKUP-32, BACKUP-33] each release keeps and restores the other's backups, and a stored CA ends with its replacement", async () => {
   await using node = await TestNode.start({ binary: PREVIOUS });

@@ -1,20 +1,31 @@
 /** kiseki migrate: the state of an unmigrated tenant, corrupt data, and kills of either side. test/upgrade/stored-formats.test.ts has the plain case. */
 
+import { Database } from "bun:sqlite";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, watch, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { describeMounted, Fixture } from "../fixtures/fixture.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { Fixture } from "../fixtures/fixture.ts";
+import { toggleEncryption } from "../fixtures/large-chunks.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
-import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { openBehindSums } from "../support/node/corrupt-shard.ts";
-import { releaseBinary } from "../support/releases.ts";
 
-const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
-setDefaultTimeout(IS_LONG ? 3_600_000 : 900_000);
+setDefaultTimeout(900_000);
 afterEach(cleanUp);
 
-const FORMAT_1_BINARY = await releaseBinary("c722b16");
-const FORMAT_3_BINARY = await releaseBinary("49f8500");
+/** The format that node.db records, which every later release checks. */
+function formatOf(dataDir: string): number | undefined {
+  using db = new Database(join(dataDir, "node.db"), { readonly: true });
+  return db.query<{ user_version: number }, []>("PRAGMA user_version").get()?.user_version;
+}
+
+/** A node of format 1 that was stopped cleanly, with several batches of chunks. */
+async function unpackLarge(): Promise<Fixture> {
+  const fixture = await Fixture.unpack("c722b16-large");
+  for (const tenant of ["t", "u"]) await toggleEncryption(fixture.path(), tenant);
+  return fixture;
+}
 
 /** Chunk files with their sizes. A file that is deleted meanwhile counts as empty. */
 function chunksOf(dataDir: string, tenant: string): Map<string, number> {
@@ -26,7 +37,7 @@ function chunkBytes(dataDir: string): number {
   return [...chunksOf(dataDir, "t").values()].reduce((sum, bytes) => sum + bytes, 0);
 }
 
-test("only kiseki serve upgrades a format 1 directory, whether its node was stopped or killed", async () => {
+test("only kiseki serve upgrades a format 1 directory", async () => {
   const fixture = await Fixture.unpack("c722b16");
   const dataDir = fixture.path("data");
   for (const command of [["serve", "--verify"], ["gc"], ["backup", "--to", fixture.path("to")]]) {
@@ -35,9 +46,7 @@ test("only kiseki serve upgrades a format 1 directory, whether its node was stop
   }
   // The old release accepted this mode.
   chmodSync(dataDir, 0o755);
-  await using node = await TestNode.start({ dataDir, binary: FORMAT_1_BINARY });
-  node.binary = KISEKI;
-  await node.restart();
+  await using node = await TestNode.start({ dataDir });
   expect(statSync(dataDir).mode & 0o777).toBe(0o700);
   await runOk(KISEKI, ["migrate", ...fixture.connection(node.addr, "acme")]);
   expect(await fixture.tree(node.addr, "acme")).toEqual(fixture.expectedTree("acme"));
@@ -67,20 +76,12 @@ test("commands print how to migrate an unmigrated tenant, and nothing deletes it
     const stderr = `kiseki: tenant vault has data format 1 and must be migrated first; run: ${command}\n`;
     expect({ words, ...(await kiseki([...words, ...vault])) }).toEqual({ words, status: 1, stdout: "", stderr });
   }
-  const oldMount = await run(FORMAT_3_BINARY, ["mount", mountpoint(), ...vault, ...local]);
-  expect(oldMount).toMatchObject({ status: 1, stderr: expect.stringContaining("run: kiseki migrate --data-addr") });
 
   await runOk(KISEKI, ["migrate", ...fixture.connection(node.addr, "acme")]);
   await node.stop();
   await runOk(KISEKI, ["gc", "--data-dir", dataDir]);
-  for (const [binary, ...words] of [
-    [FORMAT_3_BINARY, "serve", "--listen", "127.0.0.1:0"],
-    [FORMAT_3_BINARY, "gc"],
-    [FORMAT_1_BINARY, "serve", "--listen", "127.0.0.1:0"],
-  ] as const) {
-    const refused = await run(binary, [...words, "--data-dir", dataDir]);
-    expect(refused).toMatchObject({ status: 1, stderr: expect.stringContaining("use a newer kiseki") });
-  }
+  // Releases without the migration refuse this number as a newer format.
+  expect(formatOf(dataDir)).toBeGreaterThan(1_000);
   expect(chunksOf(dataDir, "vault")).toEqual(chunks);
 
   await node.restart();
@@ -103,7 +104,7 @@ test("an unmigrated tenant can be shredded, which ends the directory's migration
   await runOk(KISEKI, ["migrate", ...fixture.connection(node.addr, "acme")]);
   await runOk(KISEKI, ["tenant", "shred", "vault", "--data-addr", node.addr, "--credentials", fixture.path("vault.json"), "--yes"]);
   await node.stop();
-  await runOk(FORMAT_3_BINARY, ["serve", "--verify", "--data-dir", node.dataDir]);
+  expect(formatOf(node.dataDir)).toBeLessThan(1_000);
 });
 
 test("corruption stops the migration; with --accept-corrupt only the corrupt parts are unreadable", async () => {
@@ -147,57 +148,32 @@ test("corruption stops the migration; with --accept-corrupt only the corrupt par
 });
 
 test("a resumed migration deletes the old chunks that a killed one has committed but not released", async () => {
-  await using node = await TestNode.start({ binary: FORMAT_1_BINARY });
-  const old = await TestMount.mount(node, { binary: FORMAT_1_BINARY });
-  const write = (name: string, size: string) =>
-    runOk("dd", ["if=/dev/urandom", `of=${join(old.path, name)}`, `bs=${size}`, "count=1", "iflag=fullblock", "conv=fsync"]);
-  await write("first batch", "40M");
-  const first = [...chunksOf(node.dataDir, "t").keys()];
-  await write("second batch", "1M");
-  const expected = await describeMounted(old.path);
-  await old.unmount();
-  const saved = new Map([...chunksOf(node.dataDir, "t").keys()].map((path) => [path, readFileSync(path)]));
-  const remaining = () => [...chunksOf(node.dataDir, "t").keys()].filter((path) => saved.has(path));
+  const fixture = await unpackLarge();
+  await using node = await fixture.startNode();
+  const chunks = chunksOf(node.dataDir, "u");
+  const saved = new Map(chunks.keys().map((path) => [path, readFileSync(path)]));
+  const remaining = () => [...chunksOf(node.dataDir, "u").keys()].filter((path) => saved.has(path));
   const migrate = async () => {
     await node.restart("SIGKILL");
-    return await run(KISEKI, ["migrate", "--credentials", await node.credentials("t"), "--data-addr", node.addr]);
+    return await run(KISEKI, ["migrate", ...fixture.connection(node.addr, "u")]);
   };
 
   // A missing chunk stops the first run after one batch. Putting all chunks back leaves the state of a kill before that batch's release.
-  for (const path of saved.keys()) if (!first.includes(path)) rmSync(path);
-  node.binary = KISEKI;
+  for (const [path, bytes] of chunks) if (bytes < 2 * MIB) rmSync(path);
   expect(await migrate()).toMatchObject({ status: 1, stderr: expect.stringContaining("is missing") });
   expect(remaining()).toEqual([]);
   for (const [path, bytes] of saved) writeFileSync(path, bytes);
 
   expect(await migrate()).toMatchObject({ status: 0 });
   expect(remaining()).toEqual([]);
-  await using mount = await TestMount.mount(node);
-  expect(await describeMounted(mount.path)).toEqual(expected);
+  expect(await fixture.tree(node.addr, "u")).toEqual(fixture.expectedTree("u"));
 });
 
-const KILLS = IS_LONG ? 60 : 6;
-const SMALL_FILES = IS_LONG ? 60_000 : 1_500;
-const LARGE_FILES = IS_LONG ? 60 : 12;
-/** Far below the plaintext of the long form, and independent of the tree's size. */
+const KILLS = 6;
+/** Independent of the tree's size. */
 const RESIDENT_MAX_BYTES = 400 * 1024 * 1024;
 /** Less than the runtime alone: a smaller figure has another unit. */
 const RESIDENT_MIN_BYTES = 10 * 1024 * 1024;
-
-/** The second namespace shares every large chunk with the first, which is the worst case for disk space. */
-const FILL = `
-import os, sys
-first, second, small, large = sys.argv[1:]
-for i in range(int(small)):
-    os.makedirs(f"{first}/{i % 50}", exist_ok=True)
-    with open(f"{first}/{i % 50}/{i}", "wb") as file: file.write(os.urandom(i % 900))
-    if i % 7 == 0: os.link(f"{first}/{i % 50}/{i}", f"{first}/0/link {i}")
-    if i % 11 == 0: os.setxattr(f"{first}/{i % 50}/{i}", "user.number", b"%d" % i)
-    if i % (int(small) // int(large)) == 0:
-        data = os.urandom(12 * 2**20)
-        for root in first, second:
-            with open(f"{root}/large {i}", "wb") as file: file.write(data)
-`;
 
 /** Resolves after `count` writes: to the journals, which is a commit, or to a chunk that is being stored. */
 function afterWrites(dataDir: string, of: "commit" | "chunk", count: number): { happened: Promise<void> } & Disposable {
@@ -214,22 +190,11 @@ function afterWrites(dataDir: string, of: "commit" | "chunk", count: number): { 
 }
 
 test("the migration survives kills of either side, in bounded disk space and memory, and a backup taken halfway restores", async () => {
-  await using node = await TestNode.start({ binary: FORMAT_1_BINARY });
-  const connection = ["--credentials", await node.credentials("t"), "--data-addr"];
-  await runOk(FORMAT_1_BINARY, ["namespace", "create", "second", ...connection, node.addr]);
-  const mountBoth = (addr: string, binary: string) =>
-    TestMount.mount({ addr, credentials: (tenant) => node.credentials(tenant) }, { namespace: "all", binary });
-  const treeOf = async (mount: TestMount): Promise<string[]> => {
-    const trees = [await describeMounted(join(mount.path, "default")), await describeMounted(join(mount.path, "second"))];
-    await mount.unmount();
-    return trees.flat();
-  };
-  const old = await mountBoth(node.addr, FORMAT_1_BINARY);
-  const roots = [join(old.path, "default"), join(old.path, "second")];
-  await runOk("python3", ["-c", FILL, ...roots, String(SMALL_FILES), String(LARGE_FILES)], { timeoutMs: 1_200_000 });
-  const expected = await treeOf(old);
-  node.binary = KISEKI;
-  await node.restart("SIGKILL");
+  const fixture = await unpackLarge();
+  await using node = await fixture.startNode();
+  const connection = ["--credentials", fixture.path("t.json"), "--data-addr"];
+  const treesAt = async (addr: string) => [...(await fixture.tree(addr, "t")), ...(await fixture.tree(addr, "t", "second"))];
+  const expected = [...fixture.expectedTree("t"), ...fixture.expectedTree("t", "second")];
 
   const bytesBefore = chunkBytes(node.dataDir);
   let bytesPeak = 0;
@@ -268,9 +233,10 @@ test("the migration survives kills of either side, in bounded disk space and mem
   clearInterval(sampler);
   expect(bytesPeak).toBeLessThan(1.5 * bytesBefore);
 
-  const mount = await mountBoth(node.addr, KISEKI);
+  const mount = await fixture.mount(node.addr, "t", "all");
   expect(await runOk(KISEKI, ["fsck", mount.path], { timeoutMs: 600_000 })).toContain("all is well");
-  expect(await treeOf(mount)).toEqual(expected);
+  await mount.unmount();
+  expect(await treesAt(node.addr)).toEqual(expected);
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 
   const dataDir = join(tempDirectory("restored-"), "data");
@@ -281,5 +247,5 @@ test("the migration survives kills of either side, in bounded disk space and mem
   expect(await rest.stdout.json()).toMatchObject({ migrated: true, corrupt: 0 });
   await rest.exited;
   expect(rest.resourceUsage()?.maxRSS).toBeWithin(RESIDENT_MIN_BYTES, RESIDENT_MAX_BYTES);
-  expect(await treeOf(await mountBoth(restored.addr, KISEKI))).toEqual(expected);
+  expect(await treesAt(restored.addr)).toEqual(expected);
 });

@@ -1,4 +1,5 @@
 /** `kiseki mount --replace`: a live upgrade to a new mount process. Applications notice only a pause. */
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, statSync, writeFileSync } from "node:fs";
 import { constants } from "node:os";
@@ -21,7 +22,7 @@ import {
   tempDirectory,
 } from "../support/harness.ts";
 import { cacheStats, l2Stats, storeFile, untilIdle } from "../support/mount/l2.ts";
-import { releaseBinary } from "../support/releases.ts";
+import { issueGrantFile } from "../support/node/grants.ts";
 
 setDefaultTimeout(600_000);
 
@@ -91,11 +92,9 @@ done = lambda: os.path.exists(where + "/stop")
 `;
 
 let node: TestNode;
-let olderNode: TestNode;
 
 beforeAll(async () => {
   node = await TestNode.start();
-  olderNode = await TestNode.start({ binary: await releaseBinary("49f8500") });
 });
 afterAll(cleanUp);
 
@@ -293,9 +292,12 @@ test("[UPGRADE-6] with --no-join-cgroup, the new process and its supervisor stay
 });
 
 /** Starts `mount --replace`, and returns once the new mount process listens for the handover. */
-async function begunReplacement(mount: TestMount) {
+async function begunReplacement(mount: TestMount, args: readonly string[] = []) {
   const runtimeDirectory = dirname(await controlOf(mount.path));
-  const command = Bun.spawn([KISEKI, "mount", "--replace", mount.path], { env: cleanEnvironment(), stdio: ["ignore", "ignore", "pipe"] });
+  const command = Bun.spawn([KISEKI, "mount", "--replace", mount.path, ...args], {
+    env: cleanEnvironment(),
+    stdio: ["ignore", "ignore", "pipe"],
+  });
   const children = async () => (await run("pgrep", ["-P", String(command.pid)])).stdout.split("\n");
   await until(
     async () => (await children()).some((pid) => existsSync(join(runtimeDirectory, `next-${pid}.sock`))),
@@ -306,19 +308,25 @@ async function begunReplacement(mount: TestMount) {
 }
 
 /**
- * Starts a replacement that waits for an application holding a lock, because a node of 49f8500 cannot hand locks over. `goOn` ends the
+ * Starts a replacement that waits for an application holding a lock, because locks cannot go to a narrower grant. `goOn` ends the
  * wait, and resolves when the application has written and exited.
  */
-async function waitingReplacement(mount: TestMount, file: string) {
+async function waitingReplacement(file: string) {
+  const credentials = await node.credentials("t");
+  await runOk(KISEKI, ["namespace", "create", file, "--data-addr", node.addr, "--credentials", credentials]);
+  const wide = await issueGrantFile(node, credentials, "--namespace", `default,${file}`);
+  const narrow = await issueGrantFile(node, credentials);
+  const mount = await TestMount.mount({ addr: node.addr, credentials: async () => wide.file }, { path: mountpoint() });
+  const pid = await pidOf(mount.path);
   const script = `exec 3> ${file}; flock 3; echo locked; read -r; echo done >&3`;
   const holder = Bun.spawn(["bash", "-c", script], { cwd: mount.path, env: cleanEnvironment(), stdio: ["pipe", "pipe", "inherit"] });
   await holder.stdout.getReader().read();
-  const command = await begunReplacement(mount);
+  const command = await begunReplacement(mount, ["--credentials", narrow.file]);
   const goOn = async () => {
     holder.stdin.end();
     expect(await holder.exited).toBe(0);
   };
-  return { command, goOn };
+  return { mount, pid, command, goOn };
 }
 
 /** Interrupts `mount --replace`, and returns once it has told the new process. Only a stopped process shows the signal as pending. */
@@ -338,9 +346,7 @@ async function interrupt(command: Bun.Subprocess): Promise<void> {
 
 test("[UPGRADE-2] interrupting the replace command interrupts nothing else", async () => {
   declareFault();
-  const mount = await TestMount.mount(olderNode, { path: mountpoint() });
-  const pid = await pidOf(mount.path);
-  const { command, goOn } = await waitingReplacement(mount, "interrupted");
+  const { mount, pid, command, goOn } = await waitingReplacement("interrupted");
   await interrupt(command);
   await goOn();
   expect(await new Response(command.stderr).text()).toContain("interrupted; the old process still serves the mount");
@@ -369,9 +375,7 @@ test("[UPGRADE-2] a replacement that is interrupted while it connects to the nod
 
 test("[UPGRADE-2] the handover completes although the command that started it was killed", async () => {
   declareFault();
-  const mount = await TestMount.mount(olderNode, { path: mountpoint() });
-  const pid = await pidOf(mount.path);
-  const { command, goOn } = await waitingReplacement(mount, "killed");
+  const { mount, pid, command, goOn } = await waitingReplacement("killed");
   command.kill("SIGKILL");
   await command.exited;
   await goOn();

@@ -1,4 +1,5 @@
-/** The scopes of quotas through an upgrade from 0.5.0 and a rollback, for a single node and for a cluster. */
+/** The scopes of quotas after an upgrade from 0.5.0, and through a rollback to the last release, for a single node and for a cluster. */
+
 import { expect } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
@@ -7,15 +8,18 @@ import { AccessMode } from "#csi/grpc/csi_pb.ts";
 import { adminJson, asAdmin, TestController } from "../csi/support/controller.ts";
 import { until } from "../support/deadline.ts";
 import { KISEKI, runOk, type TestNode, tempDirectory } from "../support/harness.ts";
+import { releaseBinary } from "../support/releases.ts";
 
 const MIB = 2 ** 20;
+/** As in the archives of volumes. */
+const FILE_BYTES = MIB / 4;
 /** An ordinary namespace whose name has the form of a volume's. */
 const LOOKALIKE = "plain.csi-01234567-abcdef";
 
-/** Leaves 1 MiB that only a snapshot keeps. */
+/** Leaves a file that only a snapshot keeps. */
 async function fillSnapshot(node: TestNode, name: string): Promise<void> {
   const source = tempDirectory();
-  writeFileSync(join(source, "file"), randomBytes(MIB));
+  writeFileSync(join(source, "file"), randomBytes(FILE_BYTES));
   await asAdmin(node, "sync", source, `kiseki://${name}`);
   await asAdmin(node, "snapshot", "create", `kiseki://${name}`, "v1");
   writeFileSync(join(source, "file"), "");
@@ -30,11 +34,11 @@ async function createVolume(node: TestNode, binary: string, name: string): Promi
   await fillSnapshot(node, name);
 }
 
-/** For each namespace: whether its quota is shown to exclude snapshots, and the charged MiB. */
+/** For each namespace: whether its quota is shown to exclude snapshots, and the number of charged files. */
 async function charges(node: TestNode): Promise<Record<string, [boolean, number]>> {
   const [quota] = await adminJson(node, "quota");
   const quotas: { namespace: string; excludesSnapshots?: boolean; bytes: { used: number } }[] = quota.perNamespace;
-  return Object.fromEntries(quotas.map((of) => [of.namespace, [of.excludesSnapshots === true, Math.round(of.bytes.used / MIB)]]));
+  return Object.fromEntries(quotas.map((of) => [of.namespace, [of.excludesSnapshots === true, Math.round(of.bytes.used / FILE_BYTES)]]));
 }
 
 /** As "NAME SCOPE", with the names up to their first dot. */
@@ -47,13 +51,10 @@ function storedScopes(dataDir: string): string {
     .join(", ");
 }
 
-/** All nodes run `released` at first. `backupOptions`: further ones of kiseki backup. */
-export async function checkQuotaScopes(
-  nodes: readonly [TestNode, ...TestNode[]],
-  released: string,
-  backupOptions: readonly string[] = [],
-): Promise<void> {
+/** The nodes serve an archive of volumes. `backupOptions`: further ones of kiseki backup. */
+export async function checkQuotaScopes(nodes: readonly TestNode[], backupOptions: readonly string[] = []): Promise<void> {
   const [node] = nodes;
+  const released = await releaseBinary();
   const switchTo = async (binary: string, check: () => Promise<void>): Promise<void> => {
     for (const one of nodes) {
       await one.stop();
@@ -64,8 +65,7 @@ export async function checkQuotaScopes(
   };
   const limit = (name: string, bytes: string) =>
     runOk(KISEKI, ["tenant", "limit", "t", "--data-dir", node.dataDir, "--namespace", name, "--bytes", bytes]);
-  await createVolume(node, released, "before");
-  await switchTo(KISEKI, async () => expect(await charges(node)).toEqual({ before: [true, 0] }));
+  expect(await charges(node)).toEqual({ before: [true, 0] });
 
   await createVolume(node, released, "old");
   await createVolume(node, KISEKI, "new");
@@ -81,7 +81,7 @@ export async function checkQuotaScopes(
 
   const [backup, restored] = [tempDirectory(), tempDirectory()];
   await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", backup, ...backupOptions]);
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored, "--ca", node.dataDir]);
   expect(storedScopes(restored)).toBe(stored);
 
   for (const binary of [released, KISEKI]) await switchTo(binary, async () => expect(await charges(node)).toMatchObject(volumes));

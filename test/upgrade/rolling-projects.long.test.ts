@@ -1,4 +1,4 @@
-/** A cluster of 0.3.0, 0.4.0, 0.8.0 or 0.9.0 is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
+/** A cluster of the last release is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
 
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
@@ -18,16 +18,9 @@ afterEach(cleanUp);
 const NAMES = ["a", "b", "c", "d"];
 const STREAM_BYTES = 64 << 20;
 
-for (const [version, release, transport] of [
-  ["0.3.0", "9cc5e22", "tcp"],
-  ["0.3.0", "9cc5e22", "tcp-direct"],
-  ["0.4.0", "01afa83", "tcp"],
-  ["0.8.0", "33b4492", "tcp"],
-  ["0.9.0", "b89ec4c", "tcp"],
-  ["0.10.0", "6b1f529", "tcp"],
-] as const) {
-  test(`a job continues through a rolling upgrade from ${version} and a rollback, and its bytes then spread (${transport})`, async () => {
-    const old = await releaseBinary(release);
+for (const transport of ["tcp", "tcp-direct"]) {
+  test(`a job continues through a rolling upgrade and a rollback, and its bytes then spread (${transport})`, async () => {
+    const old = await releaseBinary();
     const ports = new Map<string, number>();
     for (const name of NAMES) ports.set(name, await freePort());
     const serve = (name: string) => ["--transports", transport, "--http", `127.0.0.1:${ports.get(name)}`];
@@ -68,7 +61,7 @@ for (const [version, release, transport] of [
     await roll(last, old);
     await roll(last, KISEKI);
 
-    await site.replaceMounts(version);
+    await site.replaceMounts();
     const carried = (): Promise<number[]> =>
       Promise.all([...ports.values()].map(async (port) => sampleOf(await scrape(port), "kiseki_node_carried_bytes_total") ?? 0));
     const before = await carried();

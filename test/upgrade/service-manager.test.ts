@@ -1,8 +1,8 @@
 /** A service manager follows a mount through live upgrades by its pid file, as systemd does for Type=forking. */
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { jobArguments, mountArguments, mountpoint } from "../support/cli.ts";
-import { allowWarnings, cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { jobArguments, mountpoint } from "../support/cli.ts";
+import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 
 const MANAGER_TIMEOUT_MS = 120_000;
@@ -10,8 +10,8 @@ const MANAGER_TIMEOUT_MS = 120_000;
 afterAll(cleanUp);
 
 /**
- * Mounts, stages a dataset (for which a process of 49f8500 must be killed), and upgrades. systemd rereads the pid file only when it reaps its
- * main process, and stops the unit unless the file names a live one.
+ * Mounts, warms a dataset, and upgrades. systemd rereads the pid file only when it reaps its main process,
+ * and stops the unit unless the file names a live one.
  */
 const MANAGER = `
 import ctypes, os, subprocess, sys
@@ -30,12 +30,11 @@ print("the pid file names a live process:", os.path.exists("/proc/" + open(pid_f
 print("upgrade:", upgrade.wait())
 `;
 
-test.each(["this release", "49f8500"] as const)("the manager reaps the supervisor of %s, and finds the next process", async (release) => {
-  const old = release === "49f8500" ? await releaseBinary(release) : KISEKI;
-  if (old !== KISEKI) allowWarnings("cannot hand over staged datasets", "is not encrypted", "the mount's process has died");
+test.each(["this release", "the last release"])("the manager reaps the supervisor of %s, and finds the next process", async (release) => {
+  const old = release === "this release" ? KISEKI : await releaseBinary();
   await using node = await TestNode.start();
   const [path, directory] = [mountpoint(), tempDirectory("service-")];
-  const access = await (old === KISEKI ? jobArguments(node) : mountArguments(node));
+  const access = await jobArguments(node);
   const options = [...access, "--cache-dir", join(directory, "cache"), "--log-file", join(directory, "log")];
   const args = ["-c", MANAGER, old, KISEKI, path, join(directory, "pid"), ...options];
   expect(await runOk("python3", args, { timeoutMs: MANAGER_TIMEOUT_MS })).toBe("the pid file names a live process: True\nupgrade: 0\n");

@@ -1,4 +1,5 @@
 /** The clients of an upgrade: one mount of each release. Each has a writer, a held lock and a staged dataset. */
+
 import { expect } from "bun:test";
 import { join } from "node:path";
 import { VERSION } from "#common/version.ts";
@@ -6,6 +7,7 @@ import { mountpoint } from "../support/cli.ts";
 import { KISEKI, run, runOk, TestMount } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
 import { Locker } from "../support/posix/locker.ts";
+import { RELEASE } from "../support/releases.ts";
 import { Writer } from "./writer.ts";
 
 const REPLACE_TIMEOUT_MS = 120_000;
@@ -94,18 +96,24 @@ export class Site {
   }
 
   /** Call it once the nodes are upgraded. */
-  async replaceMounts(oldVersion: string): Promise<void> {
-    expect(await statsOf(this.#old)).toMatchObject({ version: oldVersion });
-    // Both mounts first connected to an old node, which may have been unable to hand over locks.
+  async replaceMounts(): Promise<void> {
+    expect(await statsOf(this.#old)).toMatchObject({ version: RELEASE.version });
     for (const mount of [this.#old, this.#current]) {
       const { pid } = mount;
       const replaced = await this.underLoad(() => run(KISEKI, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS }));
-      const hasPlaintextPool = mount === this.#old && Bun.semver.satisfies(oldVersion, "<0.6.0");
-      const stderr = hasPlaintextPool ? expect.stringMatching(/^kiseki: warning: cache pool \w+ is not encrypted.*\n$/) : "";
-      expect(replaced).toMatchObject({ status: 0, stderr });
+      expect(replaced).toMatchObject({ status: 0, stderr: "" });
       expect(mount.pid).not.toBe(pid);
       expect(await statsOf(mount)).toMatchObject({ version: VERSION, datasets: [{ path: DATASET }] });
       await this.expectWorking(`replacing ${mount.path}`);
+    }
+  }
+
+  /** Hands both mounts to the last release. */
+  async rollBackMounts(oldBinary: string): Promise<void> {
+    for (const mount of this.mounts) {
+      await this.underLoad(() => runOk(oldBinary, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS }));
+      expect(await statsOf(mount)).toMatchObject({ version: RELEASE.version, datasets: [{ path: DATASET }] });
+      await this.expectWorking(`rolling back ${mount.path}`);
     }
   }
 

@@ -1,28 +1,28 @@
-/** Mounts of 0.3.0 and of this release share a namespace's trash. */
+/** The trash entries of releases before 0.4.0, which have another form. */
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { until } from "../support/deadline.ts";
-import { cleanUp, TestNode } from "../support/harness.ts";
-import { ALICE, BOB, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
-import { releaseBinary } from "../support/releases.ts";
+import { Fixture } from "../fixtures/fixture.ts";
+import { cleanUp } from "../support/harness.ts";
+import { ALICE, BOB, mountForUsers, runAs, runOkAs } from "../support/posix/users.ts";
 
 afterAll(cleanUp);
 
-test("[TRASH-2, TRASH-4] 0.3.0 cannot expire this release's entries, and its own stay private and restorable", async () => {
-  const node = await TestNode.start();
-  const binary = await releaseBinary("9cc5e22");
-  const mount = await mountForUsers(node, "allow_other,trash_days=30");
-  const past = '.kiseki/trash/$(date -u -d "3 days ago" +%F)';
-  await runOkAs(ROOT, mount.path, `chmod 777 .; echo new > new; rm new; mv .kiseki/trash/* ${past}; sync .`);
+/** The archives' entries must not expire. */
+const OPTIONS = "allow_other,trash_days=3650";
 
-  const old = await mountForUsers(node, "allow_other,trash_days=1", { binary });
-  await runOkAs(ALICE, old.path, "mkdir d; echo old > d/old; rm -r d");
-  await until(() => readFileSync(old.logFile, "utf8").includes("cannot delete expired files"), "the expiry pass of 0.3.0");
-  await runOkAs(ROOT, old.path, `chown ${BOB.uid} .kiseki/trash{,/*}; chmod 777 .kiseki/trash{,/*}`);
-  await old.unmount();
+test("[TRASH-1] files that 49f8500 has put into the trash are restored, also if their directory is gone", async () => {
+  const fixture = await Fixture.unpack("49f8500-users");
+  await using node = await fixture.startNode();
+  await using mount = await mountForUsers(node, OPTIONS);
+  const unknown = `inode-${readFileSync(fixture.path("d-inode"), "utf8").trim()}`;
+  expect(JSON.parse(await runOkAs(BOB, mount.path, `kiseki trash list ${unknown} --json`)).path).toBe(`${mount.path}/${unknown}/g`);
+  const restore = `{ kiseki trash restore bob/f; kiseki trash restore ${unknown} --to bob/d; } > /dev/null; cat bob/f bob/d/g`;
+  expect(await runOkAs(BOB, mount.path, restore)).toBe("1\n2\n");
+});
 
-  expect((await runAs(BOB, mount.path, "ls .kiseki/trash")).stderr).toContain("Permission denied");
-  expect(JSON.parse(await runOkAs(ALICE, mount.path, "kiseki trash list d/old --json"))).toMatchObject({ expiresAt: null });
-  expect(await runOkAs(ROOT, mount.path, "for p in d new; do kiseki trash restore $p > /dev/null; done; cat d/old new")).toBe("old\nnew\n");
-  await mount.unmount();
+test("[TRASH-2] the entries of 0.3.0 stay private and restorable, although that release let root give the trash away", async () => {
+  await using node = await (await Fixture.unpack("9cc5e22-users")).startNode();
+  await using mount = await mountForUsers(node, OPTIONS);
+  expect((await runAs(ALICE, mount.path, "ls .kiseki/trash")).stderr).toContain("Permission denied");
+  expect(await runOkAs(BOB, mount.path, "kiseki trash restore bob/d > /dev/null; cat bob/d/g")).toBe("2\n");
 });

@@ -1,7 +1,7 @@
 /** The upgrade from the last release's chart and image, under running pods. It leaves the cluster empty again. */
 import { expect } from "bun:test";
 import { VERSION } from "#common/version.ts";
-import { releaseBinary } from "../../support/releases.ts";
+import { RELEASE, releaseBinary } from "../../support/releases.ts";
 import { KISEKI } from "../../support/resources.ts";
 import { eventually } from "../cluster/wait.ts";
 import { DRIVER, pod } from "../objects.ts";
@@ -10,8 +10,6 @@ import { provideRelease, type Release } from "../release.ts";
 import { asAdministrator, cluster, clusterTest, driverSettled, field, inPod, remove, start, TIMEOUT, volumeOf } from "../site.ts";
 import { Writer } from "../writer.ts";
 import { deleteDriverNamespace } from "./reinstall.ts";
-
-const RELEASED = { version: "0.4.0", commit: "01afa83" } as const;
 
 async function provide(release: Release): Promise<void> {
   await provideRelease(cluster.shared, release);
@@ -28,8 +26,8 @@ async function mountVersions(): Promise<Set<string>> {
 export function upgradeCases(): void {
   const writer = new Writer("veteran");
 
-  clusterTest("[HOLDER-4] pods of release 0.4.0 keep their open files and locks through the upgrade", async () => {
-    await provide({ ...RELEASED, binary: await releaseBinary(RELEASED.commit) });
+  clusterTest("[HOLDER-4] pods of the last release keep their open files and locks through the upgrade", async () => {
+    await provide({ ...RELEASE, binary: await releaseBinary() });
     await runSection(cluster.control, "With a storage node in the cluster");
     await writer.start();
     await asAdministrator(`
@@ -37,7 +35,7 @@ export function upgradeCases(): void {
       kubectl create secret generic veteran --from-file=credentials.json=veteran.json`);
     await start(pod("veteran-inline", { csi: { driver: DRIVER, nodePublishSecretRef: { name: "veteran" } } }, { on: "node2" }));
     await inPod("veteran-inline", "echo before >/data/inline");
-    expect(await mountVersions()).toEqual(new Set([RELEASED.version]));
+    expect(await mountVersions()).toEqual(new Set([RELEASE.version]));
 
     await provide({ binary: KISEKI, version: VERSION });
     await runSection(cluster.control, "Upgrade");
@@ -48,7 +46,7 @@ export function upgradeCases(): void {
     expect(await field("csinodes", ".items[*].spec.drivers[*].allocatable.count")).toBe("100 100");
   });
 
-  clusterTest("a volume that release 0.4.0 has staged takes a new pod, and ends without a trace", async () => {
+  clusterTest("a volume that the last release has staged takes a new pod, and ends without a trace", async () => {
     await start(pod("newcomer", writer.name));
     await remove("pod/veteran-inline");
     expect(await inPod("newcomer", "cat /data/inline")).toBe("before\nafter");

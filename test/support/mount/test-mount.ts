@@ -65,7 +65,7 @@ export class TestMount implements AsyncDisposable {
   static async mount(node: MountSource, options: TestMountOptions = {}): Promise<TestMount> {
     const tenant = options.tenant ?? "t";
     const namespace = options.namespace ?? "default";
-    // An earlier release may not know grants, or the options under test.
+    // The last release may not know the options under test.
     const isCurrent = (options.binary ?? KISEKI) === KISEKI;
     const granted = isCurrent && options.hasTenantKey !== true ? node.jobCredentials?.(tenant, namespace) : undefined;
     const credentials = await (granted ?? node.credentials(tenant));

@@ -49,11 +49,11 @@ export function* jobGrants(count: number, batch = 0): Generator<StoredGrant> {
 }
 
 /** Writes records as 0.3.0 does, and revokes each grant. */
-export function writeRevokedGrants({ dataDir }: { readonly dataDir: string }, grants: Iterable<StoredGrant>): void {
-  mkdirSync(join(dataDir, "pki/grants/t"), { recursive: true, mode: 0o700 });
+export function writeRevokedGrants({ dataDir }: { readonly dataDir: string }, grants: Iterable<StoredGrant>, tenant = "t"): void {
+  mkdirSync(join(dataDir, "pki/grants", tenant), { recursive: true, mode: 0o700 });
   const lines = Array.from(grants, (grant) => {
-    writeFileSync(join(dataDir, "pki", grantPath("t", grant.serial)), grantText(grant));
-    return revocationLine(grant.serial, "t", grant.expiresMs);
+    writeFileSync(join(dataDir, "pki", grantPath(tenant, grant.serial)), grantText(grant));
+    return revocationLine(grant.serial, tenant, grant.expiresMs);
   });
   appendFileSync(join(dataDir, "pki/revoked"), textOfLines(lines));
 }

@@ -34,8 +34,8 @@ export interface TestNodeOptions {
   env?: Record<string, string>;
   /** Default: the binary under test. */
   binary?: string;
-  /** Whether all its mounts use the tenant's own credentials. A tenant with a grant refuses releases before 0.3.0. */
-  hasNoGrants?: boolean;
+  /** Has TENANT.json for each tenant that `dataDir` has already. */
+  credentialsDirectory?: string;
   /** Where it runs. */
   host?: TestHost;
   /** RLIMIT_NOFILE, soft and hard. */
@@ -119,7 +119,8 @@ export class TestNode implements AsyncDisposable {
   credentials(tenant: string): Promise<string> {
     let made = this.#credentials.get(tenant);
     if (made === undefined) {
-      const file = join(this.#directory, `${tenant}.json`);
+      const file = join(this.#options.credentialsDirectory ?? this.#directory, `${tenant}.json`);
+      if (existsSync(file)) return Promise.resolve(file);
       made = runOk(this.binary, ["tenant", "create", tenant, "--ca", join(this.dataDir, "pki"), "--out", file]).then(() => file);
       this.#credentials.set(tenant, made);
     }
@@ -129,7 +130,7 @@ export class TestNode implements AsyncDisposable {
   /** The credentials of a job's mount or staging daemon: in the site's configuration a grant for the namespace, otherwise the tenant's. */
   async jobCredentials(tenant = "t", namespace = "default"): Promise<string> {
     const own = await this.credentials(tenant);
-    if (!isSiteConfiguration() || this.binary !== KISEKI || this.#options.hasNoGrants === true) return own;
+    if (!isSiteConfiguration() || this.binary !== KISEKI) return own;
     const file = join(this.#directory, `${tenant}.${encodeURIComponent(namespace)}.grant.json`);
     let issued = this.#grants.get(file);
     if (issued === undefined) {

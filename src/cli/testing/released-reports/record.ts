@@ -1,10 +1,10 @@
 /**
- * Records the responses of a release's real mount in RELEASE.txt, for ../../released-reports.test.ts. It needs root and FUSE.
+ * Records the responses of the last release's real mount in responses.txt, for ../../released-reports.test.ts. It needs root and FUSE.
  *
- *     node_modules/.bin/bun src/cli/testing/released-reports/record.ts RELEASE      a name in test/support/releases.ts
+ *     node_modules/.bin/bun src/cli/testing/released-reports/record.ts
  *
  * Each line has a request, a tab and the response as the mount has sent it. A request is a route of the control socket, a file, or a
- * command through the mount. A route that the release lacks has its error. A command that it lacks has no line.
+ * command through the mount.
  */
 import { randomBytes } from "node:crypto";
 import { mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -16,20 +16,17 @@ import { mountedPath } from "#cli/shared/mounts/mounted-path.ts";
 import { lockPath } from "#client/cache/pool/pool-record.ts";
 import type { UserCommand } from "#client/control/user-commands.ts";
 import { findRuntimeFile } from "#common/process/lifecycle/runtime-file.ts";
-import { cleanUp, run, runOk, TestMount, TestNode } from "#test/support/harness.ts";
-import { isRelease, releaseBinary } from "#test/support/releases.ts";
+import { cleanUp, runOk, TestMount, TestNode } from "#test/support/harness.ts";
+import { releaseBinary } from "#test/support/releases.ts";
 
 const FILE_BYTES = 1 << 20;
 /** A mount reports a call that has waited for a second. */
 const BLOCKED_MS = 1_500;
 const PROFILE_MS = 500;
 
-const [release = ""] = Bun.argv.slice(2);
-if (!isRelease(release)) throw new Error("usage: record.ts RELEASE, a name in test/support/releases.ts");
-const binary = await releaseBinary(release);
+const binary = await releaseBinary();
 const node = await TestNode.start({ binary });
-const hasTrash = (await runOk(binary, ["--help"])).includes("trash");
-const mount = await TestMount.mount(node, { binary, args: hasTrash ? ["-o", "trash_days=1"] : [] });
+const mount = await TestMount.mount(node, { binary, args: ["-o", "trash_days=1"] });
 const runtime = findRuntimeFile(mount.path);
 const socket = runtime?.entry.control;
 if (runtime === null || socket == null) throw new Error("the mount has no control socket");
@@ -44,11 +41,7 @@ async function ask(route: string, query = "", body?: object): Promise<string> {
 
 function send(command: UserCommand): void {
   using channel = new CommandChannel(mountedPath(mount.path));
-  try {
-    lines.push(`${command.command}\t${JSON.stringify(channel.send(command, z.unknown()))}`);
-  } catch (error) {
-    console.warn(`${release} lacks ${command.command}: ${error}`);
-  }
+  lines.push(`${command.command}\t${JSON.stringify(channel.send(command, z.unknown()))}`);
 }
 
 const file = join(mount.path, "set/file");
@@ -58,10 +51,9 @@ for (const name of ["restored", "deleted"]) {
   writeFileSync(join(mount.path, name), "12345", { flush: true });
   rmSync(join(mount.path, name));
 }
-// An early release lacks these commands, and then reports neither.
 const asOperator = ["--data-addr", node.addr, "--ca", join(node.dataDir, "pki")];
-await run(binary, ["tenant", "limit", "t", "--namespace", "default", "--bytes", "1G", ...asOperator]);
-await run(binary, ["snapshot", "create", mount.path, "first"]);
+await runOk(binary, ["tenant", "limit", "t", "--namespace", "default", "--bytes", "1G", ...asOperator]);
+await runOk(binary, ["snapshot", "create", mount.path, "first"]);
 await ask("/stage", "", { path: "/set" });
 
 const profile = ask("/profile", `?ms=${PROFILE_MS}`);
@@ -97,6 +89,6 @@ const recording = `${lines.join("\n")}\n`
   .replaceAll(dirname(mount.path), "/job")
   .replaceAll(dirname(await node.credentials("t")), "/site")
   .replaceAll(`"${hostname()}"`, '"host"');
-writeFileSync(join(import.meta.dir, `${release}.txt`), recording);
+writeFileSync(join(import.meta.dir, "responses.txt"), recording);
 await runOk(binary, ["umount", mount.path]);
 await cleanUp();
