@@ -86,7 +86,8 @@ if [ -e $KEPT/node-at-stop-of-etcd ]; then
       shift
     done
   }
-  in_order etcd kiseki-node kiseki@mnt-unit on-unit
+  in_order etcd kiseki-node kiseki@mnt-unit
+  in_order kiseki-node mnt-unit.mount on-unit
   in_order mnt-shared.mount kiseki-node mnt-fstab.mount on-fstab
   findmnt --raw --noheadings --output TARGET,VFS-OPTIONS --types fuse.kiseki | sort
   exit
