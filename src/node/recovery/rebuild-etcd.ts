@@ -25,10 +25,9 @@ import { OtherCa, readRecordedCa } from "#node/cluster/membership/cluster-ca.ts"
 import { EtcdTimeline } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { timeOf } from "#node/datadir/timeline.ts";
-import { describeShred, keepShreds } from "./backup/keep-shreds.ts";
+import { keepShreds } from "./backup/keep-shreds.ts";
 import { MetadataObjects } from "./backup/metadata-objects.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "./backup/restore-metadata.ts";
-import { readDirectoryStates } from "./backup/site-state.ts";
 import { openRecords } from "./cluster-store.ts";
 import type { ImportedChunks } from "./import-chunks.ts";
 import { type ImportJob, importDirectory } from "./import-directory.ts";
@@ -89,7 +88,8 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
     const { place: _, cacheMaxBytes: __, ...access } = job.chunks;
     if (parseChunksPlace(file.chunks) !== null)
       await writePlace(directory.chunksPlace, { ...access, chunks: file.chunks, cluster: file.cluster });
-    for (const tenant of keepShreds(directory, await findShreds(job, etcd, store.records))) job.onCorruption(describeShred(tenant));
+    for (const tenant of keepShreds(directory, await findShreds(job, etcd, store.records)))
+      job.onCorruption(`tenant ${tenant} stays shredded, although the recovered metadata is older than its shred`);
     const prefix = prefixOf(file);
     // The grants in etcd may be newer than the backup or the disks.
     await downloadGrants(etcd, prefix, directory.pki);
@@ -139,7 +139,7 @@ async function requireUsefulDisks([newest]: readonly NodeDisk[], timeline: EtcdT
     );
 }
 
-/** The shreds that etcd, a disk or the metadata backup knows of. A disk misses those that happened while its node was down. */
+/** The shreds that etcd or the metadata backup knows of. A disk misses those that happened while its node was down. */
 async function findShreds(job: RecoverJob, etcd: EtcdClient, records: StoreRecords): Promise<string[]> {
   const { file, from, dataDir, onCorruption: warn } = job;
   const start = prefixOf(file) + Key.shredded.below();
@@ -150,7 +150,7 @@ async function findShreds(job: RecoverJob, etcd: EtcdClient, records: StoreRecor
     const backup = await objects.tenant(tenant).catch((error: unknown) => void warn(`warning: ${messageOf(error)}`));
     if (backup?.isShredded === true) shredded.push(tenant);
   }
-  return [...shredded, ...readDirectoryStates(from, warn).flatMap((state) => state.shredded)];
+  return shredded;
 }
 
 async function findInPlace(wanted: ImportedChunks, node: string): Promise<{ chunks: number; missing: number }> {
