@@ -155,7 +155,7 @@ test("[CLUSTER-21] init and status mention an old etcd, and succeed", async () =
   expect(/^etcd .*/m.exec(await runOk(KISEKI, ["cluster", "status", "--cluster", file]))?.[0] ?? null).toBe(notice);
 });
 
-test("[CLUSTER-21] a new cluster refuses an etcd member that admits anonymous clients; a running one serves, and its status fails", async () => {
+test("[CLUSTER-31] a new cluster refuses an etcd member that admits anonymous clients; a running one serves, and its status fails", async () => {
   const machine = await Machine.start();
   const [one, two] = ["https://n1:2379", "https://n2:2379"];
   const peers = "n1=http://127.0.0.11:2380,n2=http://127.0.0.12:2380";

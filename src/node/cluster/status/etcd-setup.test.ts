@@ -9,7 +9,7 @@ test("fixed and unknown versions of etcd get no notice", () => {
   expect(oldEtcdNotice(["3.5.37", "3.5.100", "3.6.18", "3.7.5", "3.8.0", "4.0.0", null])).toBeNull();
 });
 
-test("[CLUSTER-21] only etcd 3.5.0 to 3.5.2 are unsafe", () => {
+test("[CLUSTER-31] only etcd 3.5.0 to 3.5.2 are unsafe", () => {
   const isUnsafe = (version: string | null): boolean => {
     const status = { version, bytes: null, quotaBytes: null, isLeader: false, alarms: [] };
     return unsafeEtcdProblems([{ endpoint: "http://127.0.0.1:2379", status, isOpen: false }]).length > 0;
