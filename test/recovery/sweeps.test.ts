@@ -45,7 +45,8 @@ test("[BACKUP-7] a sweep that would delete the chunks of a missing namespace sto
 });
 
 test("[SPACE-17] gc and status fail while the store lacks referenced chunks, and gc still frees the others", async () => {
-  await using node = await TestNode.start({ args: ["--gc-grace", "1h"] });
+  const port = await freePort();
+  await using node = await TestNode.start({ args: ["--gc-grace", "1h", "--http", `${port}`] });
   const credentials = await node.credentials("t");
   const connection = ["--data-addr", node.addr, "--credentials", credentials];
   await inMount(node.addr, credentials, writeFiles("f", 3));
@@ -59,6 +60,7 @@ test("[SPACE-17] gc and status fail while the store lacks referenced chunks, and
     expect(await run(KISEKI, ["gc", ...connection])).toMatchObject(failed);
     return chunkFiles(node).length === 2;
   }, "the removed files' chunks to go");
+  expect(sampleOf(await scrape(port), "kiseki_node_damaged_chunks")).toBe(1);
   await node.stop();
   expect(await run(KISEKI, ["gc", "--data-dir", node.dataDir])).toMatchObject(failed);
   await node.restart();

@@ -16,6 +16,7 @@ import type { Monitor } from "#node/cluster/member.ts";
 import type { ClusterView } from "#node/cluster/status/monitor.ts";
 import { DORMANT_AFTER_MS, type Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { DiskSpace } from "#node/disk/disk-space.ts";
+import type { Findings } from "#node/health/findings.ts";
 import { nodeCounts } from "#node/health/node-counts.ts";
 import type { Protection } from "#node/recovery/protection.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
@@ -53,6 +54,7 @@ export interface ViewedNode {
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
   readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "corruptNamespaces" | "holdsStore" | "backupTimesMs">;
+  readonly findings: Pick<Findings, "chunks">;
   readonly monitor: Pick<Monitor, "view">;
   /** The chunk store's probe, or null if the chunks are on the node's own disk. */
   readonly probe: Pick<StoreProbe, "failure"> | null;

@@ -79,6 +79,7 @@ export class MonitoringPart {
       rewriteGainBytes: () => engine.rewriteGainBytes,
       fileProblems: () => [limits.problem, policy.problem, revoked.problem].filter((problem) => problem !== null),
       protection: this.#parts.maintenance.protection,
+      findings: member.findings,
       monitor: member.monitor,
       probe: this.#probe,
     };
