@@ -13,5 +13,8 @@ export const treeOf = (mount: TestMount): Promise<string> =>
 /** The tree of a snapshot, as a new mount shows it. */
 export async function snapshotTree(node: Pick<TestNode, "addr" | "credentials">, name: string, namespace = "default"): Promise<string> {
   await using mount = await TestMount.mount(node, { namespace, args: ["-o", `snapshot=${name}`] });
-  return await treeOf(mount);
+  const tree = await treeOf(mount);
+  // Disposing kills the mount, whose session would then keep the snapshot from being deleted.
+  await mount.unmount();
+  return tree;
 }
