@@ -2,12 +2,19 @@
  * Tells which of a tenant's unreferenced chunks its metadata backup may still refer to: those that have lost a reference since the backup
  * began. The shards list them with that time, so the rule is only a longer grace period. recovery/backup/early-backups.ts keeps it short.
  *
- * Where no shard has such a list, the backup needs all chunks until the next one is in the store:
+ * A namespace that is deleted for good takes its list along, so its chunks are named here. If each such deletion kept all garbage, a tenant
+ * that deletes namespaces more often than it is backed up would never free any space.
+ *
+ * Where no list exists, the backup needs all chunks until the next one is in the store:
  *
  * - Another process wrote the backup. Its clock may differ, and namespaces may have been deleted or rolled back since.
- * - A namespace was deleted for good.
+ * - A large or corrupt namespace was deleted for good.
  * - Corruption has kept an earlier copy in the backup.
  */
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+
+/** Bounds the chunks of deleted namespaces at about 25 MiB of memory. */
+const NAMED_CHUNKS_MAX = 262_144;
 
 /** A point in time by both clocks, because the shards record Date.now(), which may be set back or forward. */
 interface Moment {
@@ -16,7 +23,7 @@ interface Moment {
 }
 
 export interface BackupStart extends Moment {
-  /** The calls of `keepAll` that this backup makes up for. */
+  /** The calls of `keep` and `keepAll` that this backup makes up for. */
   readonly lapses: number;
 }
 
@@ -29,14 +36,28 @@ export class BackupNeeds {
   #since: Moment | null = null;
   #lapses = 0;
   #coveredLapses = 0;
+  /** The number of the last lapse whose chunks are unknown. */
+  #unnamedLapse = 0;
+  /** The number of the lapse that keeps each chunk of a deleted namespace, by chunkName. */
+  readonly #named = new Map<string, number>();
 
   /** The performance.now() from which the backup needs the garbage, or null without a backup. */
   get sinceMs(): number | null {
     return this.#since?.monotonicMs ?? null;
   }
 
-  get needsAll(): boolean {
+  /** Whether the backup may refer to chunks that no shard lists. */
+  get needsUnlisted(): boolean {
     return this.#since !== null && this.#lapses > this.#coveredLapses;
+  }
+
+  get needsAll(): boolean {
+    return this.#since !== null && this.#unnamedLapse > this.#coveredLapses;
+  }
+
+  /** Whether the backup may refer to the chunk, whatever the shards list. */
+  needs(id: Uint8Array): boolean {
+    return this.needsAll || (this.#named.size > 0 && this.#named.has(chunkName(id)));
   }
 
   /** For how long before `nowMs` a reference counts as one of the backup; 0 without a backup. */
@@ -57,12 +78,22 @@ export class BackupNeeds {
   noteAbsent(): void {
     this.#since = null;
     this.#coveredLapses = this.#lapses;
+    this.#named.clear();
     this.isWaived = false;
   }
 
-  /** The backup may refer to chunks that no shard lists. */
+  /** Keeps all garbage until the next backup. */
   keepAll(): void {
-    this.#lapses++;
+    this.#unnamedLapse = ++this.#lapses;
+  }
+
+  /** Keeps the chunks of a deleted namespace until the next backup. `ids` is null if they are unknown. */
+  keep(ids: readonly Uint8Array[] | null): void {
+    if (ids === null || this.#named.size + ids.length > NAMED_CHUNKS_MAX) this.keepAll();
+    else if (this.#since !== null && ids.length > 0) {
+      this.#lapses++;
+      for (const id of ids) this.#named.set(chunkName(id), this.#lapses);
+    }
   }
 
   /** Call it before a backup reads any shard. */
@@ -76,6 +107,7 @@ export class BackupNeeds {
   finishBackup(start: BackupStart): void {
     this.#since = start;
     this.#coveredLapses = start.lapses;
+    for (const [name, lapse] of this.#named) if (lapse <= start.lapses) this.#named.delete(name);
     this.isWaived = false;
   }
 

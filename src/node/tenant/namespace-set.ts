@@ -40,9 +40,12 @@ interface NamespaceSetParts {
   readonly limits: () => TenantLimits;
   /** Commits a delta of the node itself, which deletes unlinked files. */
   readonly commit: (namespace: Namespace, delta: Delta) => Promise<CommitResult>;
-  /** A shard is deleted for good. Its chunks are still in the store. */
-  readonly onDeleted: (countedBytes: number) => void;
+  /** A shard is deleted for good. Its chunks are still in the store; `chunks` is null if they are unknown. */
+  readonly onDeleted: (countedBytes: number, chunks: readonly Uint8Array[] | null) => void;
 }
+
+/** A deletion reads the ids of at most this many chunks, which takes less than 0.1 s. */
+const READ_CHUNKS_MAX = 16_384;
 
 export class NamespaceSet {
   /** Covers the shards of allShards(). */
@@ -234,9 +237,10 @@ export class NamespaceSet {
   async #deleteShard(id: string, shard: EngineShard, unlist: () => void): Promise<void> {
     // A corrupt database can be deleted, too.
     const sums = await Promise.try(() => shard.chunkSums()).catch((error: unknown) => discard(error) ?? null);
+    const chunks = await shard.chunkIds(new Uint8Array(), READ_CHUNKS_MAX).catch((error: unknown) => discard(error) ?? null);
     unlist();
     this.#untrack(shard);
-    this.#parts.onDeleted(sums?.countedBytes ?? 0);
+    this.#parts.onDeleted(sums?.countedBytes ?? 0, chunks?.length === READ_CHUNKS_MAX ? null : chunks);
     const count = await Promise.try(() => shard.chunkCount()).catch((error: unknown) => discard(error) ?? 0);
     await this.#engine.delete(this.#tenant, id);
     this.#parts.holds.forget(count);

@@ -64,7 +64,7 @@ export class EarlyBackups implements BackupRenewal {
     if (backupNeeds.sinceMs === null) return false;
     const ageMs = backupNeeds.ageMs(Date.now());
     const waiting = await this.#waiting(tenant, ageMs);
-    const isWaiting = waiting.chunks > 0 || (backupNeeds.needsAll && holds.hasLoose);
+    const isWaiting = waiting.chunks > 0 || (backupNeeds.needsUnlisted && holds.hasLoose);
     // Garbage that is younger than the grace period would stay after a backup too.
     const isDue = backupNeeds.isWaived || (isWaiting && ageMs >= graceMs && (isHurried || (await this.#isWorthwhile(tenant, waiting))));
     if (isDue && performance.now() >= (this.#pausedUntilMs.get(tenant) ?? 0)) void this.#backUp(tenant);
@@ -77,12 +77,12 @@ export class EarlyBackups implements BackupRenewal {
     await this.load(tenant);
     if (backupNeeds.sinceMs === null) return true;
     const isOutdated =
-      backupNeeds.needsAll || backupNeeds.isWaived || (await this.#waiting(tenant, backupNeeds.ageMs(Date.now()))).chunks > 0;
+      backupNeeds.needsUnlisted || backupNeeds.isWaived || (await this.#waiting(tenant, backupNeeds.ageMs(Date.now()))).chunks > 0;
     return !isOutdated || (await this.#backUp(tenant));
   }
 
   async #isWorthwhile(tenant: Tenant, { chunks, bytes }: Garbage): Promise<boolean> {
-    if (tenant.backupNeeds.needsAll || chunks >= WAITING_CHUNKS_MAX) return true;
+    if (tenant.backupNeeds.needsUnlisted || chunks >= WAITING_CHUNKS_MAX) return true;
     if (bytes >= Math.max(WORTHWHILE_MIN_BYTES, this.#backups.storedBytes(tenant))) return true;
     if (performance.now() - tenant.space.lackedSpaceAtMs < REFUSAL_VALID_MS) return true;
     return bytes >= (await tenant.space.left(NO_SESSION)).freeBytes * SPARE_PART;
