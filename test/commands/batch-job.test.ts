@@ -32,7 +32,6 @@ test.each([
   ["background", "SLURM_JOB_ID=7 kiseki mount data"],
   ["foreground", "PBS_JOBID=7.server kiseki mount -f data & until mountpoint -q data; do sleep 0.1; done"],
   ["upgraded", "LSB_JOBID=7 kiseki mount data; kiseki mount --replace data"],
-  ["adopted", "kiseki mount data; JOB_ID=7 kiseki mount --replace data"],
 ])("[JOB-10] a job's %s mount has stored its closed files and renames when the job is killed", async (name, mount) => {
   await job(`${mount}
     mkdir data/${name}.new; cd data/${name}.new; seq 400000 > large; seq 20000 > medium; echo last > small; mv ../${name}.new ../${name}`);
@@ -41,13 +40,15 @@ test.each([
   expect(stored).toBe(await runOk("sh", ["-c", "{ seq 400000; seq 20000; echo last; } | cksum"]));
 });
 
-test("[JOB-10] kiseki run keeps write-behind in a job, and an option or a configuration file decides", async () => {
+test("[JOB-10] kiseki run and a live upgrade keep write-behind in a job, and an option or a configuration file decides", async () => {
   const script = `
     echo 'kiseki cache stats data --json | grep -q "exclusive.:null" && echo wsync || echo write-behind' > mode
     export FLUX_JOB_ID=f7
     kiseki run data -- sh -ec 'sh mode; kiseki mount --replace data > /dev/null; sh mode'
     try() { kiseki mount data "$@" > /dev/null; sh mode; kiseki umount data > /dev/null; }
     try; try -o nowsync
+    FLUX_JOB_ID= kiseki mount data > /dev/null; try --replace
     echo 'wsync = false' > .config/kiseki/config.toml; try`;
-  expect((await job(script)).trim().split("\n")).toEqual(["write-behind", "write-behind", "wsync", "write-behind", "write-behind"]);
+  const modes = ["write-behind", "write-behind", "wsync", "write-behind", "write-behind", "write-behind"];
+  expect((await job(script)).trim().split("\n")).toEqual(modes);
 });

@@ -16,7 +16,6 @@ import { isRunning } from "#common/process/system/start-ticks.ts";
 import { findMountProcess } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
 import { NO_CONTROL } from "../shared/mounts/running-mounts.ts";
-import { batchJobDefaults } from "./batch-job.ts";
 
 /** Settings that the kernel got at mount time, or that select the files, and so cannot change. The values are option names. */
 const FIXED = {
@@ -60,7 +59,7 @@ export interface Replacement {
 }
 
 /**
- * The mount's current settings, overridden by the given options. Options in the environment are ignored: it may be a package manager's.
+ * The mount's current settings, overridden by the given options. The environment is ignored, because it may be a package manager's.
  * @throws CommandError if there is no such mount or it cannot be replaced; ConfigError
  */
 export async function settingsToReplace(mountpoint: string, start: Asked): Promise<Replacement> {
@@ -74,7 +73,7 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
   const configured = configuredOption("cache_encryption");
   const config = resolveMountConfig(
     mountpoint,
-    [start.given, given, inherited, configured, batchJobDefaults(settings.heldBy !== undefined)],
+    [start.given, given, inherited, configured],
     kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags,
   );
   requireSame(config, resolveMountConfig(mountpoint, [inherited], settings.kernelFlags));
