@@ -203,6 +203,13 @@ test.each([
   expect([await stored(`late-${name}`), readdirSync(job.path)]).toEqual(["late\n", []]);
 });
 
+test("[JOB-11] a helper that outlasts --linger fails no job on a read-only mount", async () => {
+  const job = await start(`(${WAIT}) &`, ["--linger", "0s", "--ro"]);
+  expect(await job.result()).toEqual({ status: 0, stderr: expect.stringMatching(/unmounting while process \d+/) });
+  job.proceed();
+  expect([isMounted(job.path), mountProcesses(job.path)]).toEqual([false, []]);
+});
+
 test("[JOB-11] a killed mount stays too, so that a late write fails", async () => {
   const late = `(until [ -e "$2/late" ] || [ ! -d "$2" ]; do sleep 0.05; done; touch "$1/bare" 2> "$2/error"; touch "$2/done") &`;
   const job = await start(`${late} ${WAIT}`, ["--linger", "0s", ...ownCacheArguments()]);

@@ -19,7 +19,7 @@ type ResultsOptions = LongOptions & { o?: string[]; resultsNamespace?: string; r
 
 const HELP = `
 Exit status: that of the command; 128+N if signal N ended it; 127 if it was not found; 126 if it could not be executed;
-125 if its data could not be flushed, or if one of its processes outlasts --linger; the mount then stays.
+125 if its data could not be flushed, or if one of its processes outlasts --linger on a writable mount, which then stays.
 If a mount or staging fails, the command is not run and the status is that of kiseki mount or kiseki stage.
 
 Examples:
