@@ -87,6 +87,13 @@ longTest("[BOOT-4] kiseki umount --wait outlasts an outage in which calls fail",
   expect(await stored("waited")).toBe("last\n");
 });
 
+longTest("[BOOT-4] kiseki umount --disconnect fails if the last flush fails", async () => {
+  await sh(`${MOUNT} -o soft,timeo=1 && exec 7> /mnt/data/late && echo first >&7`);
+  await sh(`kiseki umount --disconnect /mnt/data 7>&- 2> /run/error & repeat eval "! ${IS_MOUNTED}" && signal_node STOP && echo last >&7`);
+  await sh("wait $!", 1);
+  expect(await sh("signal_node CONT; exec 7>&-; cat /run/error")).toContain("the last changes can be lost");
+});
+
 longTest("umount clears a dead mount; a live upgrade and kiseki umount leave no stale entry in utab", async () => {
   await sh(`${MOUNT} && kill -KILL $(pgrep -f 'mount-keeper /mnt/data') $(${HAS_PROCESS}) && repeat eval '! stat -f /mnt/data'`);
   expect(await sh(`umount /mnt/data && ! ${IS_MOUNTED}`)).toContain("its process had ended");

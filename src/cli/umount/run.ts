@@ -4,7 +4,7 @@ import { Errno } from "#client/fs/posix/errno.ts";
 import { statError } from "#client/fuse/setup/mountpoint.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { endByForce } from "#common/process/lifecycle/end-by-force.ts";
-import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { hasEndedUncleanly, type RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { printable } from "#common/process/printable.ts";
 import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
 import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
@@ -40,6 +40,7 @@ export async function unmount(text: string, options: UmountOptions): Promise<voi
   const report = (result: string): void => print({ mountpoint, outcome, loss }, result, options);
   if (options.disconnect === true && options.force !== true) {
     if (found !== null) await disconnect(found, mount);
+    if (found !== null && outcome === "flushed") requireCleanEnd(found);
     return report(OUTCOMES[outcome]);
   }
   if (options.lazy === true) return report(`${outcome === "flushed" ? "flushed; " : ""}unmounted, ends when its last file is closed`);
@@ -55,7 +56,15 @@ async function endUnmounted(mountpoint: string, options: UmountOptions): Promise
   if (found === null) throw new CommandError(ExitStatus.failure, `${mountpoint}: not a kiseki mount; see: findmnt -t fuse.kiseki`);
   if (options.force !== true) await requireFlushable(found.entry);
   await disconnect(found, null);
+  if (options.force !== true) requireCleanEnd(found);
   print({ mountpoint, outcome: "disconnected", loss: null }, "disconnected", options);
+}
+
+/** Applications can close files until they are disconnected, and only the process's last flush stores those. @throws CommandError */
+function requireCleanEnd({ entry, path }: FoundMount): void {
+  if (!hasEndedUncleanly(entry, path)) return;
+  const cause = "unmounted, but its process has failed at its end, so the last changes can be lost";
+  throw new CommandError(ExitStatus.failure, `${entry.mountpoint}: ${cause}; see its log`);
 }
 
 function print(report: { mountpoint: string; outcome: string; loss: string | null }, result: string, { json }: UmountOptions): void {
