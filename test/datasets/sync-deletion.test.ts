@@ -78,8 +78,8 @@ test("[SYNC-10] an ordinary mirror needs no --force", async () => {
   const { sh } = await project(node);
   await sh(`mkdir -p a/{a,b,c,d} out/lost+found same; touch a/{1..6} a/a/f
     mirror() { for to in out same/a; do kiseki sync a $to --delete; diff -r a $to >&2; done; }
-    mirror; rm -r a/{c,d,3,4,5,6}; mirror; mv a/2 a/7; mirror; touch a/{10..20}; mirror
-    rm -r a/{1,7,1?,20}; mkdir a/{x,y,z}; kiseki sync a same/a --delete; diff -r a same/a`);
+    mirror; rm -r a/{c,d,3,4,5,6}; mirror; mv a/2 a/7; mirror; touch a/{10..20}; mirror; rm a/20; touch a/{30..59}; mirror
+    rm -r a/{1,7,??}; mkdir a/{x,y,z}; kiseki sync a same/a --delete; diff -r a same/a`);
 });
 
 test("[SYNC-4] on a disk that ignores case, a renamed entry is replaced, and two names that collide are reported", async () => {

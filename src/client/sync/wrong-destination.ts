@@ -16,6 +16,8 @@ import { type Directory, type ListedName, nameOf, textOf, typeOf } from "./tree.
 
 /** The entries of each side that are compared. Each costs a lookup, and this many tell a copy from another directory. */
 const SAMPLE_ENTRIES = 256;
+/** A destination that shares this many entries for each one that it loses is a copy, however much the source has grown. */
+const SHARED_PER_LOST = 4;
 /** Unrelated directories have these names in common, so they prove nothing. */
 const COMMONPLACE = /^(?:\.|(?:readme|licen[cs]e|copying|notice|changelog|citation|makefile|(?:md5|sha\d+)sums)(?:\.|$))/i;
 
@@ -53,6 +55,7 @@ async function unrelatedEntry(run: Run, source: Directory, destination: Director
   const [shared, added] = [countTelling(found), countTelling(missing)];
   // A destination with the source's own name is rarely meant as its parent.
   if (isNamesake) return shared > 0 || lostDirectory === undefined ? null : example;
+  if (shared >= SHARED_PER_LOST * lost.length) return null;
   // Equal counts are what a few renamed files leave.
   const isCopy = shared > added || (shared === added && lostDirectory === undefined && lost.length <= shared);
   return isCopy ? null : example;
