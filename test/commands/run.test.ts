@@ -1,6 +1,7 @@
 /** kiseki run: exit statuses, what the command inherits, signals, processes that outlive the command, and failed flushes. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { constants } from "node:os";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
@@ -141,6 +142,10 @@ test.each([
   const job = await start(`exec ${checkpointer(signal)}`);
   const entry = findRuntimeEntry(job.path);
   if (entry?.keeper == null) throw new Error("the mount has no supervisor");
+  // A signal kills a supervisor that is still starting, and the mount then warns and starts another.
+  const status = `/proc/${entry.keeper.pid}/status`;
+  const caught = (): bigint => BigInt(`0x${/^SigCgt:\s*(\w+)/m.exec(readFileSync(status, "latin1"))?.[1]}`);
+  await until(() => (caught() & (1n << BigInt(constants.signals[signal] - 1))) !== 0n, "the supervisor's signal handler");
   for (const pid of [entry.pid, entry.keeper.pid, -job.pid]) process.kill(pid, signal);
   expect(await job.result()).toEqual({ status: 0, stderr: "" });
   expect(await stored(signal)).toBe(received);
