@@ -5,6 +5,7 @@ import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { $ } from "bun";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import { VERSION } from "#common/version.ts";
 
 type Module = typeof import("./source-commit.ts");
@@ -18,6 +19,15 @@ test("files that cannot read package.json repeat its version", () => {
   expect(VERSION).toMatch(/^\d+\.\d+\.\d+$/);
   expect(JSON.parse(read("package-lock.json"))).toMatchObject({ version: VERSION, packages: { "": { version: VERSION } } });
   expect(Bun.YAML.parse(read("contrib/kubernetes/Chart.yaml"))).toMatchObject({ version: VERSION, appVersion: VERSION });
+});
+
+test("no comment describes a running program that is older than the release before", async () => {
+  const program = "(mount|node|replica|client|command|process|daemon|stager|plugin|controller)(e?s)?";
+  const pattern = String.raw`(^\s*[#*]|//|/\*).*\b${program} (of|before|up to) (a )?(release )?(before )?\K\d+\.\d+\.\d+`;
+  const found = await $`grep -rnoiIP ${pattern} src ffi contrib scripts test`.cwd(REPO).nothrow().quiet();
+  expect(found.stderr.toString()).toBe("");
+  const mentions = found.text().split("\n").filter(Boolean);
+  expect(mentions.filter((line) => Bun.semver.order(line.split(":").at(-1) ?? "", OLDEST_RELEASE) < 0)).toEqual([]);
 });
 
 test("the commit comes from git, from git archive, or is unknown", async () => {

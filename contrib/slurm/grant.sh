@@ -34,7 +34,8 @@ eval "${settings//$'\r'/$'\n'}"
 set +a
 [ -n "${KISEKI_TENANT:=}$GRANT_ACCOUNTS" ] || fail "$CONF: KISEKI_TENANT is not set"
 [[ $GRANT_MARGIN =~ ^[0-9]+$ && $GRANT_LIFETIME_MAX =~ ^[0-9]+$ ]] || fail "$CONF: GRANT_MARGIN and GRANT_LIFETIME_MAX must be numbers of seconds"
-# The job's grants on this node, oldest first: a serial number and, since 0.4.0, an expiry on each line. The file's time is the last expiry.
+# The job's grants on this node, oldest first: a serial number and an expiry on each line. The file's time is the last expiry,
+# which stands in for a line without one.
 SERIALS=$GRANT_STATE/$job@$node
 # The tenant of those grants, at a site that maps accounts. By the time of a revocation, Slurm may have forgotten the job's account.
 ISSUED_TENANT=$SERIALS.tenant

@@ -17,7 +17,7 @@ export interface QueuePairName {
   /** The MTU, as an IBV_MTU_* value. */
   readonly mtu: number;
   readonly isEthernet: boolean;
-  /** Whether the port needs a global route header on InfiniBand too (IBV_QPF_GRH_REQUIRED). Older releases send 0 here and ignore it. */
+  /** Whether the port needs a global route header on InfiniBand too (IBV_QPF_GRH_REQUIRED). */
   readonly needsGrh: boolean;
   /** The concurrent RDMA reads that the queue pair accepts from its peer. */
   readonly reads: number;

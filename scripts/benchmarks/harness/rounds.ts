@@ -6,7 +6,6 @@ import { cleanUp, KISEKI } from "#test/support/harness.ts";
 import { flush, settle } from "./machine.ts";
 import type { Measured, RowResult, Samples } from "./results.ts";
 import type { Contender, Round, Scenario, Subject, Table } from "./scenario.ts";
-import { versionOf } from "./version.ts";
 import { touchMemory } from "./workload.ts";
 
 export interface Plan {
@@ -52,10 +51,6 @@ function roundOf(contenders: readonly Contender[], number: number): Round {
   };
 }
 
-async function runsWith({ isKiseki, since }: Subject, binary: string): Promise<boolean> {
-  return isKiseki && (since === undefined || Bun.semver.order((await versionOf(binary)).version, since) >= 0);
-}
-
 async function runScenario(scenario: Scenario, subjects: readonly Subject[], plan: Plan): Promise<RowResult[]> {
   const results: RowResult[] = scenario.rows.map((row) => ({ ...row, values: {}, against: {} }));
   const contenders: Contender[] = [];
@@ -73,7 +68,7 @@ async function runScenario(scenario: Scenario, subjects: readonly Subject[], pla
   };
   for (const subject of subjects) {
     if (subject.isKiseki || plan.hasPeers) await add(subject, KISEKI, null);
-    for (const [other, binary] of Object.entries(plan.against)) if (await runsWith(subject, binary)) await add(subject, binary, other);
+    for (const [other, binary] of Object.entries(plan.against)) if (subject.isKiseki) await add(subject, binary, other);
   }
   await scenario.prepare?.(roundOf(contenders, 0));
   for (let number = 0; number < (plan.rounds ?? scenario.rounds); number++) await scenario.round(roundOf(contenders, number));

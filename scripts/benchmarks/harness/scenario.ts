@@ -67,8 +67,6 @@ export interface Subject {
   readonly name: string;
   /** Whether the subject runs a binary of kiseki, so that --against can give it another. */
   readonly isKiseki: boolean;
-  /** The first release that can be this subject. --against leaves out earlier ones. */
-  readonly since?: string;
   start(binary: string): Promise<Filesystem>;
 }
 

@@ -7,7 +7,7 @@ import { dropKernelCache } from "#test/support/mount/kernel-cache.ts";
 import { supervisorProcesses } from "#test/support/mount/mount-processes.ts";
 import { bytesByReaders, readersOf } from "#test/support/mount/readers.ts";
 import { settle } from "../harness/machine.ts";
-import { type Contender, type Job, type Jobs, type Round, rowsOf, type Scenario, type Subject, type Table } from "../harness/scenario.ts";
+import { type Contender, type Job, type Jobs, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type Dataset, epochPart, onDataset, uncache } from "../harness/workload.ts";
 import { livingThreadsMicroseconds, withChildrenMicroseconds } from "../scaling/cpu-time.ts";
 import { kisekiOnS3, kisekiSubject, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
@@ -23,9 +23,6 @@ const READER_THREADS = 4;
 const READERS_SHARE_MIN = 0.8;
 /** --size leaves each process of the data loader this many files, so that their reads overlap and reach the reader threads. */
 const FILES_PER_READER_MIN = 8;
-
-/** Earlier releases have no kept pools, and so nothing to compare. */
-const withKeptPools = (subject: Subject): Subject => ({ ...subject, since: "0.9.0" });
 
 function jobsOf({ filesystem }: Contender): Jobs {
   if (filesystem.jobs === undefined) throw new Error(`${filesystem.path}: only kiseki can run jobs`);
@@ -91,7 +88,7 @@ function readersEpoch(sample: Sample): Scenario {
   const running = new Map<Jobs, Job>();
   return {
     rows: rowsOf("us/file", row),
-    subjects: [kisekiSubject("private", { ...PRIVATE, mount }), kisekiSubject("kept", { ...KEPT, mount })].map(withKeptPools),
+    subjects: [kisekiSubject("private", { ...PRIVATE, mount }), kisekiSubject("kept", { ...KEPT, mount })],
     rounds: 24,
     prepare: (round) =>
       round.together(async (contender) => {
@@ -123,7 +120,7 @@ function readersEpoch(sample: Sample): Scenario {
 
 export const KEPT_POOLS: Table = {
   name: "kept-pools",
-  subjects: [kisekiOnS3("private", STORE_LATENCY_MS, PRIVATE), kisekiOnS3("kept", STORE_LATENCY_MS, KEPT)].map(withKeptPools),
+  subjects: [kisekiOnS3("private", STORE_LATENCY_MS, PRIVATE), kisekiOnS3("kept", STORE_LATENCY_MS, KEPT)],
   hasVariantFigures: true,
   scenarios: [
     firstBatch,
@@ -172,7 +169,7 @@ const laterStart: Scenario = {
 
 export const KEPT_START: Table = {
   name: "kept-start",
-  subjects: Object.keys(START_FILES).map((name) => withKeptPools(kisekiSubject(name, KEPT))),
+  subjects: Object.keys(START_FILES).map((name) => kisekiSubject(name, KEPT)),
   hasVariantFigures: true,
   scenarios: [laterStart],
 };

@@ -19,7 +19,7 @@ export async function withTrash(text: string, access: TrashAccess, work: (target
   await work({ channel, top, to });
 }
 
-/** Gives one error instead of one for each entry. A mount before release 0.5.0 also relies on it. */
+/** Gives one error instead of one for each entry. */
 function requireWritable({ path }: LocatedPath): void {
   if (mountOf(path, readMounts())?.options.split(",").includes("ro") === true)
     throw new CommandError(ExitStatus.failure, `${path}: the mount is read-only; use one that is writable`);

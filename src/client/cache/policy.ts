@@ -41,7 +41,7 @@ export type PolicyOrigin = "node" | "pool" | "fallback";
 
 export interface OpenedPolicy {
   readonly policy: EffectivePolicy;
-  /** The keys that no level sets, which limit nothing. Absent: not known, as with a node of 0.1.0, so all of them limit. */
+  /** The keys that no level sets, which limit nothing. Absent: not known, so all of them limit. */
   readonly unset?: readonly CeilingKey[] | undefined;
   readonly origin: PolicyOrigin;
 }

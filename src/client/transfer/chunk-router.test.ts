@@ -205,7 +205,6 @@ test("over_quota pauses uploads to a server only if the owner disagrees, and at 
   await pass(250);
   expect(times(await puts(10), server)).toBe(5);
 
-  // As a node of 0.3.0 does for a tenant with a quota.
   faults.set(server, full);
   asked = [];
   for (let second = 0; second < 120; second++) await Promise.all([await puts(2), pass(1_000)]);

@@ -52,7 +52,7 @@ const tenantRecordSchema = z.object({
   shredded: z.iso.datetime().optional(),
   /**
    * Certificates issued before the present one; they hold until they expire or are revoked. Issuers are here too, with their label as
-   * `issuer`: 0.3.0 drops the fields that it does not know, and its `tenant revoke --all` must reach them.
+   * `issuer`.
    */
   earlier: z.array(z.object({ serial: z.string(), expires: z.iso.datetime(), issuer: z.string().optional() })).optional(),
 });

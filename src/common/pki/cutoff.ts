@@ -37,7 +37,7 @@ export function cutoffIn(serial: string): string | null {
   return suffix.length === CUTOFF_DIGITS && Math.abs(Number.parseInt(suffix, 16) - Date.now()) < PLAUSIBLE_MS ? suffix : null;
 }
 
-/** The cutoff's name, and its line in pki/revoked. Releases before 0.7.0 take the line for a comment. */
+/** The cutoff's name, and its line in pki/revoked. */
 export function cutoffEntry({ tenant, suffix }: Cutoff): [name: string, line: string] {
   return [`cutoff-${suffix}-${tenant}`, `# revoked-all=${tenant},${suffix};`];
 }

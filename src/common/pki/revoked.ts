@@ -333,7 +333,7 @@ export class RevokedList {
     const before = readFileSync(path);
     const marks = marksOf(this.#lines);
     const isCurrent = (line: string): boolean => !isSuperseded(line, this.#horizonMs) && !isFalseMark(line, marks);
-    // Editors and the commands of earlier releases take no lock.
+    // Editors take no lock.
     const onlyIf = (): boolean => statSync(path).size === before.length;
     if (!replaceFileSync(path, decodeText(before).split("\n").filter(isCurrent).join("\n"), { mode: "owned", onlyIf })) return;
     for (const [name, line] of this.#lines) if (!isCurrent(line)) this.#lines.delete(name);

@@ -21,14 +21,14 @@ export const clusterFileSchema = z.strictObject({
     ca: z.string().optional(),
     cert: z.string().optional(),
     key: z.string().optional(),
-    /** The login for etcd's access control. Releases before 0.3.0 refuse a file that has it. */
+    /** The login for etcd's access control. */
     login: z.strictObject({ user: z.string().min(1), password: z.string().min(1) }).optional(),
   }),
   /** The chunk store: an object store, or a directory that all nodes share. */
   chunks: z.string().refine((place) => place.startsWith("/") || parseChunksPlace(place) !== null),
   /** How nodes reach the object store, unless their own options say otherwise. */
   access: accessSchema.optional(),
-  /** How often the chunks have moved to another store. Releases before 0.6.0 refuse a file that has it. */
+  /** How often the chunks have moved to another store. */
   moves: z.int().positive().optional(),
   /** Nodes that keep each tenant's metadata. */
   replicas: z.int().min(1).max(9),

@@ -108,7 +108,7 @@ export function mountpointOf(text: string): string {
 }
 
 /**
- * Resolves a path for a command that also names `base`. A relative path is tried below `base` first, as in earlier releases.
+ * Resolves a path for a command that also names `base`. A relative path is tried below `base` first.
  * @throws CommandError
  */
 export function mountedPathIn(base: LocatedPath, text: string): MountedPath {

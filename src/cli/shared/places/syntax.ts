@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 export const PLACE_HELP = "a path in a mount, or kiseki://NAMESPACE[@SNAPSHOT]/PATH";
 
 /**
- * Whether `text` is a location, for commands that took only paths in 0.5.0. A location is also a relative path, and remains one where a
+ * Whether `text` is a location, for commands that usually take paths. A location is also a relative path, and remains one where a
  * directory "kiseki:" exists.
  */
 export function namesLocation(text: string): boolean {
@@ -12,7 +12,7 @@ export function namesLocation(text: string): boolean {
   return scheme !== undefined && !existsSync(scheme);
 }
 
-/** Whether all arguments are paths, for commands that took only locations in 0.5.0. */
+/** Whether all arguments are paths, for commands that usually take locations. */
 export function areAllPaths(texts: readonly string[]): boolean {
   return texts.length > 0 && !texts.some((text) => /^kiseki:/i.test(text));
 }

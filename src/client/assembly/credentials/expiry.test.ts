@@ -42,7 +42,7 @@ test("[CRED-13] a short grant is writable for most of its life, and a tenant's c
   expect(await statesAt(cert, HOUR_MS, 50_000, 9_000, 0)).toEqual(["valid", "flushing", "closing", "expired"]);
 });
 
-test("[CRED-13] a local clock that is far ahead does not stop a mount that an older node still serves", async () => {
+test("[CRED-13] a local clock that is far ahead does not stop a mount whose node does not tell its time", async () => {
   const cert = await grantOf(HOUR_MS);
   setSystemTime(Date.now() + 2 * HOUR_MS);
   expect([(await expiryAt(cert, null)).state, (await expiryAt(cert, null, false)).state]).toEqual(["expiring", "expired"]);

@@ -102,7 +102,7 @@ test("a file that is deleted after a node restart stays for a mount that has not
   await Promise.all([deleter.end(), next.end()]);
 });
 
-test("a plain deletion, as an older release sends it, keeps the file too, and the file cannot be linked again", async () => {
+test("a plain deletion keeps the file too, and the file cannot be linked again", async () => {
   const { deleter, opener, ino, handle, freed } = await setUp();
   await deleter.fs.locate(ROOT).volume.namespace.shard.commit({ checks: [], deletePrefixes: [inodePrefix(ino)] });
   expect(await opener.read(ino, handle)).toBe(CONTENT);

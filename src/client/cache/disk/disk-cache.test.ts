@@ -220,19 +220,14 @@ describe.each(["a plaintext", "an encrypted"])("in %s pool", (form) => {
     expect(disk.stats()).toMatchObject({ entries: 4, evictions: 0, pinnedBytes: 16 * MIB - 4 * 4096, dropped: 0, refused: 128 });
   });
 
-  test("making space for staging evicts unpinned chunks, then fails without evicting pinned ones", async () => {
-    await reopen(16 * MIB, "organic");
-    const chunks = Array.from({ length: 4 }, (_, i) => chunk(i, CHUNK_MAX_BYTES - 4096));
+  test("making space for staging fails without evicting pinned chunks", async () => {
+    await reopen(16 * MIB, "pinned");
+    const chunks = Array.from({ length: 2 }, (_, i) => chunk(i, CHUNK_MAX_BYTES - 4096));
     for (const one of chunks) await insert(one);
-    const pinned = chunks.slice(0, 2);
-    for (const { ref } of pinned) expect(disk.pin(ref)).toBe(true);
     expect(await disk.freeSpace(8 * MIB)).toBe(true);
     expect(await disk.freeSpace(9 * MIB)).toBe(false);
-    for (const one of pinned) expect((await read(one))?.equals(one.data)).toBe(true);
-    expect(disk.stats()).toMatchObject({ entries: 2, evictions: 2, pinnedBytes: 8 * MIB - 2 * 4096 });
-    await disk.unpinChunk((pinned[0] as (typeof pinned)[0]).ref);
-    expect(disk.stats()).toMatchObject({ entries: 1, bytes: 4 * MIB });
-    expect(await disk.freeSpace(9 * MIB)).toBe(true);
+    for (const one of chunks) expect((await read(one))?.equals(one.data)).toBe(true);
+    expect(disk.stats()).toMatchObject({ entries: 2, evictions: 0, pinnedBytes: 8 * MIB - 2 * 4096 });
   });
 
   test("staged chunks are read from their file, and a corrupt one is discarded", async () => {

@@ -4,7 +4,7 @@
  *     staging      may take all unpinned data of the other pools
  *     insertion    takes its user's unused kept pools, and then unpinned data of a larger pool, until both are of equal size
  *
- * Pinned and staged data never yields. Neither does a pool whose process hangs, or is of a release before 0.5.0.
+ * Pinned and staged data never yields. Neither does a pool whose process hangs.
  *
  * They ask through its control socket (POST /yield). Staging asks each pool in proportion to its unpinned data, and a hung one delays each
  * request by 5 s. Sizes include staged data, and count as equal within an eighth. A pool that has yielded does not grow for 10 s.

@@ -3,8 +3,7 @@
  *
  *     for each chunk: id (32), u32 bytes of the whole chunk, u32 flags, u32 present 0..31, u32 present 32..63, the sum of each present block
  *
- * A chunk in a pack has PACKED in its length, and ends with u32 pack and u32 offset. These chunks come last, because releases up to 0.3.0
- * stop at such a length.
+ * A chunk in a pack has PACKED in its length, and ends with u32 pack and u32 offset.
  */
 import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "./chunk-index.ts";
@@ -16,11 +15,10 @@ const PACKED = 2 ** 30;
 const PLACE_BYTES = 8;
 
 export function encodeChunks(index: ChunkIndex): Uint8Array {
-  const { own = [], packed = [] } = Object.groupBy(index.entries(), (slot) => (index.pack(slot) === NO_PACK ? "own" : "packed"));
-  const slots = own.concat(packed);
-  const list = Buffer.alloc(
-    slots.reduce((sum, slot) => sum + FIXED_BYTES + 4 * index.sumWords * index.storedBlocks(slot), PLACE_BYTES * packed.length),
-  );
+  const slots = [...index.entries()];
+  const bytesOf = (slot: number): number =>
+    FIXED_BYTES + 4 * index.sumWords * index.storedBlocks(slot) + (index.pack(slot) === NO_PACK ? 0 : PLACE_BYTES);
+  const list = Buffer.alloc(slots.reduce((sum, slot) => sum + bytesOf(slot), 0));
   let at = 0;
   for (const slot of slots) {
     const present = [0, 0];

@@ -96,7 +96,7 @@ async function askNode({ client: { node, lifecycle }, filesystem }: BlockedMount
   const namespaces = [...new Set(inos.flatMap((ino) => locate(filesystem, ino)?.volume.name ?? []))];
   const asked = node.call("waitCauses", { namespaces }).then(
     ({ response }) => response,
-    // A node of an earlier release names nobody.
+    // A node that refuses the request still responds.
     () => NO_CAUSES,
   );
   return await withTimeout(asked, NODE_TIMEOUT_MS, () => null);

@@ -79,8 +79,7 @@ export async function groupsOf(namespace: NamespaceCache, day: FileRef): Promise
 }
 
 /**
- * Creates a directory of the trash. It belongs to root and inherits no ACL, whoever creates it, because mounts of earlier releases go by
- * its stored permissions.
+ * Creates a directory of the trash. It belongs to root and inherits no ACL, whoever creates it.
  */
 export function createDirectory(tree: Tree, caller: Caller, parent: Inode, name: Name): Promise<Inode> {
   const mode = parent.number === ROOT_INO ? TOP_MODE : PRIVATE_MODE;

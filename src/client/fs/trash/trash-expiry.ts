@@ -2,7 +2,7 @@
  * Deletes expired entries. Every mount with a trash runs this, by the retention that each entry got at its deletion.
  *
  * All mounts go through the entries in the same order, and each deletion has one winner. A mount that loses one ends its pass, so a single
- * mount continues. That needs no lock which a dead mount could keep, and also yields to earlier releases, which never end a pass early.
+ * mount continues. That needs no lock which a dead mount could keep.
  */
 
 import { maxOf } from "#common/arrays.ts";

@@ -5,8 +5,7 @@
  *   /.kiseki/trash/YYYY-MM-DD/.keep-30d/        a group: the day's entries with that retention. The first ones lie here
  *   /.kiseki/trash/YYYY-MM-DD/.keep-30d/17/     a bucket: the later ones, by their PARENT, so that one path needs one bucket
  *
- * Applications see a day as one flat directory (reserved-directories.ts). Earlier releases expire a day with unlink alone, so they cannot
- * delete a group.
+ * Applications see a day as one flat directory (reserved-directories.ts).
  *
  * In an entry's name, PARENT and INODE are the inode numbers of the deleted entry's directory and of the entry.
  *

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { createCipheriv } from "node:crypto";
 import { BodyMac } from "./body-mac.ts";
 
-test("a MAC over parts of any length is the GMAC of the whole body, which earlier releases expect", () => {
+test("a MAC over parts of any length is the GMAC of the whole body", () => {
   const key = new Uint8Array(32).fill(7);
   const body = Uint8Array.from({ length: 70_001 }, (_, i) => i * 31);
   const whole = createCipheriv("aes-256-gcm", key, Buffer.from("000000000000000100000002", "hex")).setAAD(body);

@@ -7,7 +7,7 @@ export const VOLUME_ORIGINAL_NAME = /^(?<volume>.+)\.csi-(?<request>[0-9a-f]{8})
 export const QUOTA_SCOPES = ["all", "live"] as const;
 export type QuotaScope = (typeof QUOTA_SCOPES)[number];
 
-/** Releases before 0.6.0 neither send nor store a scope. 0.5.0 derives it from `ns`, the namespace's original name. */
+/** A quota that a release before 0.6.0 has stored has no scope. It follows from `ns`, the namespace's original name. */
 export function impliedScope(ns: string): QuotaScope {
   return VOLUME_ORIGINAL_NAME.test(ns) ? "live" : "all";
 }

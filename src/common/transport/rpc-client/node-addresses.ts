@@ -8,7 +8,7 @@ function isAddress(text: string): boolean {
 /** Addresses from an earlier connection. Another site with the same CA may have taken them since. */
 export interface SavedAddresses {
   readonly addrs: readonly string[];
-  /** The instance id that they served, in hexadecimal, or null if an earlier release has saved them. */
+  /** The instance id that they served, in hexadecimal, or null if it is unknown. */
   readonly instance: string | null;
 }
 

@@ -9,7 +9,7 @@ export function writableFirst(modes: readonly string[]): string[] {
   return modes.toSorted((a, b) => Number(a === READ_ONLY_MODE) - Number(b === READ_ONLY_MODE));
 }
 
-/** csi-provisioner and release 0.4.0 keep the order of the claim. A static volume is its author's to change. */
+/** The volumes that csi-provisioner or release 0.4.0 has created keep the order of the claim. A static volume is its author's to change. */
 export function accessModesStep({ metadata, spec }: PersistentVolume): Step | null {
   const accessModes = writableFirst(spec.accessModes);
   if (spec.csi?.driver !== DRIVER_NAME || accessModes[0] === spec.accessModes[0] || metadata.deletionTimestamp !== undefined) return null;

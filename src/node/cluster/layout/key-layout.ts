@@ -59,7 +59,7 @@ export const Key = {
   owner: keyKind("owner", "TENANT"),
   /** The node that should claim the tenant next. */
   successor: keyKind("successor", "TENANT"),
-  /** The node to which the tenant returns. Nodes of 0.8.0 ignore this key and the next two, so they need no cluster format. */
+  /** The node to which the tenant returns. */
   home: keyKind("home", "TENANT"),
   /** The tenant's voluntary move, until its next owner serves it and a mount has followed. */
   moving: keyKind("moving", "TENANT"),

@@ -22,7 +22,7 @@ export class OtherCa extends Error {
   }
 }
 
-/** `cert` is null, and `modRevision` 0, until a node of 0.7.0 or later has joined. @throws GrpcError */
+/** `cert` is null, and `modRevision` 0, until a node has published the CA. @throws GrpcError */
 export async function readRecordedCa(etcd: Etcd, file: ClusterFile): Promise<{ cert: string | null; modRevision: number }> {
   const found = await etcd.get(prefixOf(file) + Key.ca());
   return { cert: found === null ? null : Buffer.from(found.value).toString(), modRevision: found?.modRevision ?? 0 };

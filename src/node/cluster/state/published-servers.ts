@@ -11,7 +11,7 @@ export type PublishedServer = z.infer<typeof serversSchema>[number];
 
 export function serversOf(state: Pick<ClusterState, "text" | "modRevision">, node: string): PublishedServer[] {
   const key = Key.servers(node);
-  // A node writes both keys when it joins. One that was rolled back to 0.3.0 leaves a stale list until the former lease ends.
+  // A node writes both keys when it joins. A list that is older than the node's key is left from its former lease.
   if (state.text(Key.node(node)) === null || state.modRevision(key) < state.modRevision(Key.node(node))) return [];
   try {
     return serversSchema.parse(JSON.parse(state.text(key) ?? ""));

@@ -7,7 +7,7 @@
  *     16       entries (journal-entry.ts)
  *
  * A file is overwritten in place, so the values of clients lie exposed between its frames. No client learns the key, so none can make a
- * value look like a frame. Releases before 0.5.0 skip the header, as they skip everything between entries.
+ * value look like a frame.
  */
 
 export const FRAME_HEADER_BYTES = 16;

@@ -18,7 +18,6 @@ import { HIDDEN, isRunning, startTicksOf } from "#common/process/system/start-ti
 import type { BackupStore } from "./store.ts";
 
 const LOCKS = "locks";
-/** Releases before 0.7.0 ignore such a name. */
 const READER_PREFIX = "reader-";
 /** The heartbeat is a second object, because a write must never bring a removed lock back. */
 const HEARTBEAT_SUFFIX = ".alive";

@@ -1,4 +1,4 @@
-/** The manifest of an unencrypted pool: a column for each value, and checksums. Release 0.5.0 has the same. */
+/** The manifest of an unencrypted pool: a column for each value, and checksums. */
 import type { Tables } from "../tables.ts";
 import type { DecodedEntry, EntryTable, ManifestForm, RowCodec, RowLayout, StoredRow } from "./form.ts";
 import { Rows } from "./rows.ts";
