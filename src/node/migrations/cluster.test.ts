@@ -84,6 +84,7 @@ test("the next start finishes a migration that was interrupted before any of its
   for (let survived = 0; isInterrupted; survived++) {
     const { write, migrate, keys } = await cluster(`interrupted-${survived}`, 4);
     await write({ put: "file/pki/revoked", value: `${line}\n` }, { put: `file/pki/${grantPath("t", "40aa")}`, value: grantText(record) });
+    await write({ put: "file/pki/tenants/t.json", value: "{}" });
     let count = 0;
     await migrate({
       get: (key) => etcd.get(key),
@@ -95,6 +96,7 @@ test("the next start finishes a migration that was interrupted before any of its
     expect(await keys()).toEqual({
       format: "7",
       "file/pki/revoked": expect.stringContaining("are in cluster format 6"),
+      "file/pki/tenants/t.json": "{}",
       "~revoked/40bb": line,
       "~revoked/~head": "",
       [`~grants/${grantName("t", "40aa")}`]: grantText(record),

@@ -3,6 +3,7 @@ import { pollUntil } from "#common/async/poll.ts";
 import { grantsAmong } from "#common/pki/grant-records.ts";
 import { parseRevocations } from "#common/pki/revocation-lines.ts";
 import { REVOKED_FILE } from "#common/pki/revoked.ts";
+import { grantNameOfPath } from "#common/pki/stored-grant.ts";
 import { isAtLeast } from "#common/process/system/kernel-features.ts";
 import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import { type ClusterFile, prefixOf } from "#node/cluster/cluster-file.ts";
@@ -59,9 +60,11 @@ async function requireNoOldNodes(etcd: Etcd, file: ClusterFile, stop?: AbortSign
 async function convertMirror(etcd: Etcd, prefix: string): Promise<void> {
   const files = await readMirror(etcd, prefix);
   const list = Buffer.from(files.get(REVOKED_FILE) ?? []).toString();
-  files.delete(REVOKED_FILE);
   await putRecords(etcd, prefix + Key.revoked.below(), parseRevocations(list).lines.entries().map(revocationRecord));
   await putRecords(etcd, prefix + Key.grants.below(), grantsAmong(files).map(grantRecord));
-  const removals = Array.from(files.keys(), (path) => ({ remove: prefix + MIRROR_PREFIX + path }));
+  // The tenants' records are below the same prefix, and stay.
+  const removals = [...files.keys()]
+    .filter((path) => grantNameOfPath(path) !== null)
+    .map((path) => ({ remove: prefix + MIRROR_PREFIX + path }));
   await writeAll(etcd, list === MOVED ? removals : [...removals, { put: prefix + MIRROR_PREFIX + REVOKED_FILE, value: MOVED }]);
 }
