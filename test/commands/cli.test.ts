@@ -67,7 +67,7 @@ test("every command's help has an example", () => {
 test("--version and --help", () => {
   const { out, ...ended } = kiseki("--version");
   expect({ ...ended, first: out.split("\n")[0] }).toEqual({ status: 0, err: "", first: VERSION });
-  expect(out).toMatch(/^commit: [0-9a-f]{12}(-dirty)?\nprotocols: 12 to \d+\n/m);
+  expect(out).toMatch(/^commit: [0-9a-f]{12}(-dirty)?\nprotocols: 13 to \d+\n/m);
   expect(kiseki("mount", "--help")).toMatchObject({ status: 0, err: "" });
   expect(kiseki().status).toBe(2);
 });

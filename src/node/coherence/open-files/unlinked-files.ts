@@ -3,7 +3,7 @@
  *
  * A preserved file has all its records, and an orphan record of the node's own session. A mount that removes a file's last name writes that record and a link
  * count of 0; the node turns this into a plain deletion when no other mount can have the file open. It turns a plain deletion (the last close of the
- * deleting mount, the end of its session, a late batch, an older release) into an orphan record when another mount can.
+ * deleting mount, the end of its session, a late batch) into an orphan record when another mount can.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { NodeError } from "#common/protocol/errors.ts";
