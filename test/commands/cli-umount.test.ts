@@ -293,6 +293,24 @@ test("with unflushed data and no node, kiseki umount fails and keeps the data; -
   await node.restart();
 });
 
+test("[UPGRADE-2] commands name the release to install for a mount that is too old, and umount does not call it flushed", async () => {
+  const path = await mounted();
+  await runOk("sh", ["-c", 'echo kept > "$0/old"', path]);
+  const control = join(tempDirectory("old-"), "control.sock");
+  await using _older = Bun.serve({ unix: control, fetch: () => Response.json({ version: "0.9.0" }) });
+  const file = `/run/kiseki/${createHash("sha256").update(path).digest("hex").slice(0, 32)}.json`;
+  const entry = readFileSync(file, "utf8");
+  writeFileSync(file, JSON.stringify({ ...JSON.parse(entry), control }));
+  const tooOld = expect.stringMatching(/^kiseki: .*runs kiseki 0\.9\.0, which is too old; install 0\.10\.0.*\n$/);
+  expect(await kiseki(["mount", "--replace", path])).toMatchObject({ status: 1, stderr: tooOld });
+  expect(await kiseki(["status", path])).toMatchObject({ status: 1, stdout: expect.stringContaining("too old") });
+  expect(await kiseki(["flush", path])).toMatchObject({ status: 0, stderr: tooOld });
+  expect(await kiseki(["umount", path])).toMatchObject({ status: 0, stdout: `${path}: unmounted\n`, stderr: tooOld });
+  const again = await mounted();
+  expect(await runOk("cat", [join(again, "old")])).toBe("kept\n");
+  await runOk(KISEKI, ["umount", again]);
+});
+
 test("[HOST-1] umount --force as root kills only a verified mount process, whichever pid a user's file names", async () => {
   const NOBODY = 65_534;
   const forged = `/run/user/${NOBODY}/kiseki`;

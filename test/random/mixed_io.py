@@ -29,7 +29,7 @@ SPARE_BYTES, REFUSED_BYTES = 768 * KIB, MIB
 # The space that the other mount keeps meanwhile.
 SHARE_BYTES = 32 * MIB
 KEEP_SIZE, PUNCH_HOLE = 1, 2
-# Release 0.7.0 counts no expired waits. It ends a deadlock with its probe after 15 s.
+# A call this slow was in a deadlock, which a mount's probe would end after 15 s.
 FROZEN_S = 14.5
 libc.mmap.restype = ctypes.c_ssize_t
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]

@@ -61,7 +61,7 @@ beforeAll(async () => {
 
 test("[DRILL-5] a mistyped address does not lead to production", async () => {
   const typo = `127.0.0.1:${await freePort()}`;
-  for (const prefix of ["", "nodes-"]) expect(await list(typo, copyOfSaved(prefix))).toMatchObject(UNREACHABLE);
+  expect(await list(typo, copyOfSaved())).toMatchObject(UNREACHABLE);
   const command = ["ls", "kiseki://default/", "--data-addr", typo, "--credentials", credentials];
   expect(await run(KISEKI, command, { env: { KISEKI_CACHE_DIR: copyOfSaved() } })).toMatchObject(UNREACHABLE);
 });

@@ -3,7 +3,6 @@
  * is back after an outage tries to take all of these from the others.
  *
  * Arguments: the nodes' addresses, a credentials file, the number of clients. It prints "ready", and after the outage the losses as JSON.
- * It also runs in the source tree of release 0.7.0.
  */
 import { readFileSync } from "node:fs";
 import { CONNECT_TIMEOUT_MS } from "#client/assembly/connect.ts";

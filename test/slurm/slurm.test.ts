@@ -34,7 +34,7 @@ if mode == "hold":
     time.sleep(3600)
 sys.exit(int(os.environ.get("STATUS", 0)))
 `;
-/** A training job as the manual of release 0.8.0 has it. */
+/** A training job that follows the manual. */
 const NESTED_JOB = `#!/bin/bash
 export ${CONNECTION}
 data=/tmp/data-$SLURM_JOB_ID results=/tmp/results-$SLURM_JOB_ID

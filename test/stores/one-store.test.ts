@@ -55,7 +55,7 @@ test("[CLUSTER-19] a node or an import whose endpoint leads to another bucket is
   expect(await run(KISEKI, [...importing, ...at(other)])).toMatchObject(NO_MARK);
   expect(keysIn(other)).toEqual([]);
 
-  // A node of 0.8.0 or a placed tenant can have left this object in another bucket.
+  // Release 0.8.0 or a placed tenant can have left this object in another bucket.
   other.bucket.objects.set(OWNER, own.bucket.objects.get(OWNER));
   await a.stop();
   expect(await serveOnce(a.dataDir, [...site.as("a"), ...at(other)])).toMatchObject(NO_MARK);

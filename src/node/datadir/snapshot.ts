@@ -26,11 +26,11 @@ export function removeCopy(copy: string): void {
   rmSync(copy, { recursive: true, force: true });
 }
 
-/** See SqliteEngine.freeze for `withSums`. @throws NodeError, and the system's errors */
-export async function takeSnapshot({ directory, engine, database }: SnapshotSource, withSums = true): Promise<FrozenShards> {
+/** @throws NodeError, and the system's errors */
+export async function takeSnapshot({ directory, engine, database }: SnapshotSource): Promise<FrozenShards> {
   removeSnapshot(directory);
   mkdirSync(directory.snapshot, { mode: 0o700 });
-  const shards = await engine.freeze(join(directory.snapshot, basename(directory.tenants)), withSums);
+  const shards = await engine.freeze(join(directory.snapshot, basename(directory.tenants)));
   try {
     // After the shards: a key exists before anything is encrypted under it.
     database.copyTo(join(directory.snapshot, basename(directory.database)));

@@ -2,7 +2,7 @@
  * The control socket for local commands: HTTP on DIR/control.sock. The data directory's permissions restrict who can connect.
  *
  *     GET  /address         -> {address, network, directoryInode}: where the node listens, in which network namespace, and for which directory
- *     POST /backup[?sums]   -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
+ *     POST /backup?sums     -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see operator-gc.ts
  *     GET  /references      -> JSON lines: the chunks that the namespaces reference; see reference-scan.ts
@@ -22,6 +22,7 @@ import type { Logger } from "#common/log.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { networkOf } from "#common/process/system/network-namespace.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "#node/datadir/snapshot.ts";
 import type { FrozenShards } from "#node/metadata/sqlite/engine.ts";
 import { inodeOf, type NodeSite } from "./control-client.ts";
@@ -171,6 +172,9 @@ class BackupSlot {
   }
 
   async begin(request: Request): Promise<Response> {
+    // A command that does not ask for the page sums would change its copies without them.
+    if (!new URL(request.url).searchParams.has("sums"))
+      return Response.json({ error: `this command is too old for the node; install kiseki ${OLDEST_RELEASE} or later` }, { status: 400 });
     if (this.#isTaken) return Response.json({ error: "another backup of this data directory is running" }, { status: 409 });
     this.#isTaken = true;
     const { collector, logger, directory } = this.#node;
@@ -208,7 +212,7 @@ class BackupSlot {
     try {
       // During a shutdown, the recall of a silent mount never ends.
       await Promise.race([this.#node.recallBuffered(), aborted.promise]);
-      if (!isOver) this.#shards = await takeSnapshot(this.#node, new URL(request.url).searchParams.has("sums"));
+      if (!isOver) this.#shards = await takeSnapshot(this.#node);
     } catch (error) {
       end();
       throw error;

@@ -248,7 +248,7 @@ export class TestNode implements AsyncDisposable {
     ];
     const log = openSync(this.logFile, "a");
     const logStart = this.log().length;
-    // Releases before 0.7.0 write the file before they open the port of --http.
+    // Only this line shows that the port of --http is open.
     const isPageOpen = (): boolean => !args.includes("--http") || this.log().includes("kiseki: serving on", logStart);
     const { openFiles, host } = this.#options;
     const limited = openFiles === undefined ? [] : ["prlimit", `--nofile=${openFiles}`];

@@ -86,7 +86,6 @@ export class MemoryBucket {
     const object = this.objects.get(key);
     if (object === undefined) return s3Error(404, "NoSuchKey");
     const { bytes, modified } = object;
-    // Releases up to 0.4.0 copy an object onto itself.
     if (kind === "copy") {
       this.objects.set(key, { bytes, modified: new Date() });
       return { status: 200, body: "<CopyObjectResult/>" };

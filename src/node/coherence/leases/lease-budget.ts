@@ -2,7 +2,7 @@
  * The limits on the leases of a tenant and of each session. Near a limit the node reclaims old leases, so that it can still grant new ones.
  *
  * It takes them from the namespace with the largest product of leases and idleness, and there from the session with the largest. So a
- * project cannot displace a smaller one by using more mounts. A reclaim is an ordinary recall, which mounts of every release understand.
+ * project cannot displace a smaller one by using more mounts. A reclaim is an ordinary recall.
  * Its leases stop counting at once, so a suspended mount delays nobody.
  */
 import { nodeCounts } from "#node/health/node-counts.ts";

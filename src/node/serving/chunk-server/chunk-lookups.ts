@@ -76,7 +76,7 @@ export class ChunkLookups {
       if (open.length === 0) break;
       if (hasCopy && address !== owner) continue;
       const ids = open.map((at) => lookup.ids[at] as Uint8Array);
-      // The node may be down, or of a release without the request.
+      // The node may be down.
       const remote = await member.peers.call(address, "chunkLookup", { ...lookup, ids }).catch((error: unknown) => discard(error) ?? null);
       if (remote?.found.length !== ids.length) continue;
       hasCopy ||= remote.isComplete;
