@@ -3,6 +3,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { cpSync, existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { GrantRecords } from "#common/pki/grant-records.ts";
 import { formatOfFile } from "#node/datadir/stored-format.ts";
 import { Fixture } from "../fixtures/fixture.ts";
 import { allowWarnings, cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
@@ -48,7 +49,7 @@ test.each([
   await expectMigrated(node);
 });
 
-test("on a full disk the node serves its data and grants, and a later start finishes the migration", async () => {
+test("on a full disk the node serves its data and grants, and the migration ends once there is space", async () => {
   declareFault();
   allowWarnings("moving the records of grants");
   const fixture = await Fixture.unpack("9cc5e22");
@@ -56,6 +57,12 @@ test("on a full disk the node serves its data and grants, and a later start fini
   const [dataDir, filler] = [join(disk, "data"), join(disk, "filler")];
   cpSync(fixture.path("data"), dataDir, { recursive: true });
   await run("dd", ["if=/dev/zero", `of=${filler}`, "bs=4k"]);
+  {
+    // A node's start may find space in its journals, so the failure is checked without one.
+    using records = new GrantRecords(join(dataDir, "pki"));
+    expect(() => records.migrate()).toThrow("ENOSPC");
+    expect([records.countOf("acme"), existsSync(join(records.pki, "grants.db"))]).toEqual([3, false]);
+  }
   await using node = await TestNode.start({ dataDir });
   await expectWhole(fixture, node);
   rmSync(filler);
