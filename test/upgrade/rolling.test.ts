@@ -31,42 +31,39 @@ test("a single node is upgraded, rolled back and upgraded again, then the mounts
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });
 
-test("a cluster is upgraded node by node, then its format is raised and the mounts are replaced", async () => {
+test("a cluster is upgraded node by node, can roll back at any time, and then its mounts are replaced", async () => {
   // A lease that a loaded machine does not miss: this test is about planned restarts.
   const cluster = await TestCluster.start({ binary: OLD, names: ["a", "b"], init: ["--lease", "10s"] });
   const site = await Site.start(cluster, OLD);
   const upgrade = (...args: string[]): ReturnType<typeof run> => run(KISEKI, ["cluster", "upgrade", "--cluster", cluster.file, ...args]);
-  const expectState = async (after: string, versions: string[], format: { current: number; available: number }): Promise<void> => {
+  const expectState = async (after: string, versions: string[]): Promise<void> => {
     await cluster.untilHealthy();
     await site.expectWorking(after);
     const status = await cluster.status();
-    expect({ after, versions: status?.nodes.map(({ version }) => version), format: status?.format }).toEqual({ after, versions, format });
+    expect({ after, versions: status?.nodes.map(({ version }) => version), format: status?.format }).toEqual({
+      after,
+      versions,
+      format: { current: 7, available: 7 },
+    });
   };
   const drain = (name: string): Promise<string> => site.underLoad(() => cluster.command("drain", name));
   const roll = async (name: string, binary: string): Promise<void> => {
     await drain(name);
     await restart(cluster.node(name), binary);
   };
-  const mixed = { current: 7, available: 7 };
 
   // The new node fetches keys and metadata from old ones.
   await cluster.add("c");
-  await expectState("adding a new node", [OLD_VERSION, OLD_VERSION, VERSION], mixed);
-  expect(await upgrade()).toMatchObject({
-    status: 1,
-    stdout: "",
-    stderr: expect.stringContaining(`by nodes a (${OLD_VERSION}), b (${OLD_VERSION}): `),
-  });
+  await expectState("adding a new node", [OLD_VERSION, OLD_VERSION, VERSION]);
   await roll("a", KISEKI);
-  await expectState("upgrading a", [VERSION, OLD_VERSION, VERSION], mixed);
+  await expectState("upgrading a", [VERSION, OLD_VERSION, VERSION]);
 
-  // An old node that lost its disk fetches them from new ones. While it is down, it still prevents the switch.
+  // An old node that lost its disk fetches them from new ones.
   await drain("b");
   await cluster.node("b").stop();
-  expect(await upgrade()).toMatchObject({ status: 1, stderr: expect.stringContaining(`by node b (${OLD_VERSION}, down): `) });
   rmSync(cluster.node("b").dataDir, { recursive: true });
   await cluster.node("b").restart();
-  await expectState("rebuilding b", [VERSION, OLD_VERSION, VERSION], mixed);
+  await expectState("rebuilding b", [VERSION, OLD_VERSION, VERSION]);
 
   // The old node takes over from a new one, with the log that the new one wrote.
   await drain("a");
@@ -74,25 +71,18 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   expect(await cluster.owner()).toBe("b");
   await restart(cluster.node("a"), KISEKI);
   await restart(cluster.node("c"), OLD);
-  await expectState("rolling back c", [VERSION, OLD_VERSION, OLD_VERSION], mixed);
+  await expectState("rolling back c", [VERSION, OLD_VERSION, OLD_VERSION]);
   await roll("b", KISEKI);
-  await expectState("upgrading b", [VERSION, VERSION, OLD_VERSION], mixed);
-  expect(await upgrade()).toMatchObject({ status: 1, stderr: expect.stringContaining(`by node c (${OLD_VERSION}): `) });
+  await expectState("upgrading b", [VERSION, VERSION, OLD_VERSION]);
   await roll("c", KISEKI);
   // The last old node is gone, so the tenant could return home. The status fails while it has no owner.
   await cluster.pinTenants();
   const upgraded = [VERSION, VERSION, VERSION];
-  await expectState("upgrading c", upgraded, { current: 7, available: 8 });
+  await expectState("upgrading c", upgraded);
 
   const table = await cluster.command("status");
   expect(table).toMatch(new RegExp(`^NODE .* VERSION .*\\na .* ${VERSION} .*\\n`));
-  expect(table).toContain("cluster format 7; all nodes support 8: run kiseki cluster upgrade\n");
-  expect(await upgrade("--dry-run")).toMatchObject({ status: 0, stdout: expect.stringContaining("would be raised from 7 to 8") });
-  expect(await site.underLoad(upgrade)).toMatchObject({ status: 0, stdout: expect.stringContaining("was raised from 7 to 8") });
-  expect(await upgrade()).toMatchObject({ status: 0, stdout: expect.stringContaining("already has format 8") });
-  await expect(roll("c", OLD)).rejects.toThrow("format 8, and this kiseki reads formats 2 to 7: use a newer kiseki");
-  await restart(cluster.node("c"), KISEKI);
-  await expectState("raising the format", upgraded, { current: 8, available: 8 });
+  expect(await site.underLoad(upgrade)).toMatchObject({ status: 0, stdout: expect.stringContaining("already has format 7") });
 
   await site.replaceMounts();
   await site.expectNothingLost(cluster);

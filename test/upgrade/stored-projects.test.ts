@@ -36,7 +36,6 @@ test.each([
   ["b89ec4c-cluster", "a/pki", startCluster],
   ["6b1f529", "data/pki", startNode],
   ["6b1f529-cluster", "a/pki", startCluster],
-  ["format-8-cluster", "a/pki", startCluster],
 ] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);

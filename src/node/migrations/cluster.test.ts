@@ -6,7 +6,6 @@ import { revocationLine } from "#common/pki/revocation-lines.ts";
 import { grantName, grantPath, grantText } from "#common/pki/stored-grant.ts";
 import { etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
 import type { Change } from "#node/cluster/etcd/messages.ts";
-import { NEWEST_CLUSTER_FORMAT } from "#node/cluster/layout/cluster-format.ts";
 import { below } from "#node/cluster/layout/key-layout.ts";
 import { OWN_RELEASE } from "#node/cluster/state/node-release.ts";
 import { startEtcd, testClusterFile } from "#node/cluster/testing/etcd.ts";
@@ -43,7 +42,7 @@ async function cluster(name: string, format: number) {
         { put: `release/${node}`, value: JSON.stringify({ ...OWN_RELEASE, version }) },
         { put: `node/${node}`, value: "", lease },
       ),
-    migrate: (client: Parameters<typeof migrateCluster>[0] = etcd) => migrateCluster(client, file, NEWEST_CLUSTER_FORMAT),
+    migrate: (client: Parameters<typeof migrateCluster>[0] = etcd) => migrateCluster(client, file),
     keys: async (): Promise<Record<string, string>> =>
       Object.fromEntries(
         (await etcd.list(prefix)).values.map(({ key, value }) => [key.slice(prefix.length), Buffer.from(value).toString()]),
@@ -54,7 +53,6 @@ async function cluster(name: string, format: number) {
 test.each([
   [4, "7"],
   [7, "7"],
-  [8, "8"],
 ])("a start beside a node of 0.10.0 turns format %d into %s", async (format, expected) => {
   const { join, migrate, keys } = await cluster(`from-${format}`, format);
   await join("b", "0.10.0");

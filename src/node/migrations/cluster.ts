@@ -1,4 +1,4 @@
-/** Brings etcd from any earlier cluster format to the base format, before a node joins. Each step can be repeated, also by several nodes at once. */
+/** Brings etcd from any earlier cluster format to the newest, before a node joins. Each step can be repeated, also by several nodes at once. */
 import { pollUntil } from "#common/async/poll.ts";
 import { grantsAmong } from "#common/pki/grant-records.ts";
 import { parseRevocations } from "#common/pki/revocation-lines.ts";
@@ -11,7 +11,7 @@ import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { putRecords, writeAll } from "#node/cluster/grants/etcd-records.ts";
 import { grantRecord, revocationRecord } from "#node/cluster/grants/shared-grants.ts";
 import { MIRROR_PREFIX, readMirror } from "#node/cluster/grants/transfer-grants.ts";
-import { BASE_CLUSTER_FORMAT, readClusterFormat, requireKnownFormat } from "#node/cluster/layout/cluster-format.ts";
+import { NEWEST_CLUSTER_FORMAT, readClusterFormat, requireKnownFormat } from "#node/cluster/layout/cluster-format.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
 import { deadLeasePolling } from "#node/cluster/membership/node-id.ts";
 import { readMembers, writeFormat } from "#node/cluster/state/format-upgrade.ts";
@@ -24,16 +24,16 @@ const MOVED = "the revocations are in cluster format 6: use kiseki 0.4.0 or late
 
 type Etcd = Pick<EtcdClient, "get" | "list" | "txn">;
 
-/** An empty etcd gets `firstFormat`. @throws Error, one line, with nothing changed; GrpcError; the reason of `stop` */
-export async function migrateCluster(etcd: Etcd, file: ClusterFile, firstFormat: number, stop?: AbortSignal): Promise<void> {
+/** @throws Error, one line, with nothing changed; GrpcError; the reason of `stop` */
+export async function migrateCluster(etcd: Etcd, file: ClusterFile, stop?: AbortSignal): Promise<void> {
   const prefix = prefixOf(file);
   const key = prefix + Key.format();
   await requireKnownFormat(etcd, prefix);
-  await etcd.txn([{ key, modRevision: 0 }], [{ put: key, value: String(firstFormat) }]);
+  await etcd.txn([{ key, modRevision: 0 }], [{ put: key, value: String(NEWEST_CLUSTER_FORMAT) }]);
   for (;;) {
     const revision = await requireNoOldNodes(etcd, file, stop);
     const { format, modRevision } = await readClusterFormat(etcd, prefix);
-    if (format >= BASE_CLUSTER_FORMAT || (await writeFormat(etcd, prefix, BASE_CLUSTER_FORMAT, { modRevision, revision }))) break;
+    if (format >= NEWEST_CLUSTER_FORMAT || (await writeFormat(etcd, prefix, NEWEST_CLUSTER_FORMAT, { modRevision, revision }))) break;
   }
   await convertMirror(etcd, prefix);
 }
