@@ -220,7 +220,7 @@ export class SupervisorProcess {
 }
 
 /** Polls for the exit of a process that is not a child. */
-export async function untilEnded(pid: number): Promise<void> {
+async function untilEnded(pid: number): Promise<void> {
   const startTicks = startTicksOf(pid);
   await pollUntil(() => startTicks === null || startTicksOf(pid) !== startTicks, { everyMs: LOOK_MS });
 }
