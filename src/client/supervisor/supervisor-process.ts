@@ -219,12 +219,6 @@ export class SupervisorProcess {
   }
 }
 
-/** Polls for the exit of a process that is not a child. */
-async function untilEnded(pid: number): Promise<void> {
-  const startTicks = startTicksOf(pid);
-  await pollUntil(() => startTicks === null || startTicksOf(pid) !== startTicks, { everyMs: LOOK_MS });
-}
-
 /** Resolves at the death of a child that this process has inherited through execve(2), and that Bun does not know. */
 export async function untilChildDies(pid: number): Promise<void> {
   const startTicks = startTicksOf(pid);
