@@ -1,12 +1,12 @@
 /** Full metadata disks in a cluster, during writes, and as release 0.5.0 left them. */
 
-import { Database } from "bun:sqlite";
 import { afterEach, expect, test } from "bun:test";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { shardFile } from "../support/node/corrupt-shard.ts";
+import { openBehindSums, shardFile } from "../support/node/corrupt-shard.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import {
   countIntact,
@@ -76,19 +76,24 @@ test.each([
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });
 
+/** Adds a WAL whose checkpoint must extend the database by 15 MB. */
+function leaveLargeWal(shard: string): void {
+  const db = openBehindSums(shard);
+  db.run("PRAGMA wal_autocheckpoint=0; CREATE TABLE filler AS SELECT randomblob(15000000); DROP TABLE filler");
+  const files = [shard, `${shard}-wal`].map((path) => [path, readFileSync(path)] as const);
+  db.close(true);
+  for (const [path, content] of files) writeFileSync(path, content);
+}
+
 test("[SPACE-9] with a WAL that could not be checkpointed, as 0.5.0 left it, a node serves reads, and recovers once the disk has grown", async () => {
   const disk = await memoryDisk("64M");
   await using node = await startWithOldDatabase(disk);
   const first = await TestMount.mount(node);
   expect(await writeSmallFiles(join(first.path, "kept"), 30)).toEqual([]);
-  {
-    // No checkpoint can pass an open read transaction.
-    using reader = new Database(shardFile(node), { readonly: true });
-    reader.run("BEGIN; SELECT count(*) FROM records");
-    expect(await writeSmallFiles(join(first.path, "many"), 750)).toEqual([]);
-    await first.unmount();
-    await node.kill();
-  }
+  expect(await writeSmallFiles(join(first.path, "many"), 300)).toEqual([]);
+  await first.unmount();
+  await node.stop();
+  leaveLargeWal(shardFile(node));
   await fillDiskAndReserve(disk, node);
   await node.restart();
   await using mount = await TestMount.mount(node);
