@@ -34,7 +34,6 @@ async function runImport(root: string, project: string, synced: Map<string, numb
 test.each(["the last release", ...(IS_LONG ? ["this release"] : [])])(
   "[CLUSTER-1, CLUSTER-2] failovers to and from a node of %s end during an import, and keep every synced file",
   async (release) => {
-    // The first node decides the cluster's format.
     const binary = release === "this release" ? KISEKI : await releaseBinary();
     const cluster = await TestCluster.start({
       names: ["a"],

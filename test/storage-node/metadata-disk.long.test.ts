@@ -104,6 +104,7 @@ test("[SPACE-9] with a WAL that could not be checkpointed, as 0.5.0 left it, a n
   await until(async () => /shrink the databases by 2\d/.test((await status()).stdout), "the records to be deleted");
   await node.restart("SIGTERM", ["--rewrite-metadata"]);
   expect(await countIntact(join(mount.path, "kept"))).toBe(30);
+  await runOk("rm", [join(disk, "filler")]);
   await until(() => freeMib(disk) > 100, "the space to return");
   await mount.unmount();
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
