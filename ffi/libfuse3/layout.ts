@@ -50,7 +50,6 @@ export const FUSE_CAP_EXPORT_SUPPORT = 1 << 4;
 export const FUSE_CAP_DONT_MASK = 1 << 6;
 export const FUSE_CAP_FLOCK_LOCKS = 1 << 10;
 export const FUSE_CAP_IOCTL_DIR = 1 << 11;
-export const FUSE_CAP_AUTO_INVAL_DATA = 1 << 12;
 export const FUSE_CAP_READDIRPLUS = 1 << 13;
 export const FUSE_CAP_READDIRPLUS_AUTO = 1 << 14;
 export const FUSE_CAP_ASYNC_DIO = 1 << 15;

@@ -200,22 +200,6 @@ export class ChunkIndex {
     if (added > 0) this.#stored(slot, added);
   }
 
-  /** Marks a block as not cached. */
-  clearBlock(slot: number, block: number): void {
-    this.#checkBlock(slot, block);
-    if (!this.#hasBlock(slot, block)) return;
-    const { page, at } = this.#record(slot);
-    if (this.#fitsRecord(this.blockCount(slot))) {
-      page[at + META] = (page[at + META] as number) & ~PRESENT;
-    } else {
-      const handle = page[at + SUMS] as number;
-      const words = this.#sums.words(handle);
-      const word = this.#sums.at(handle) + (block >>> 5);
-      words[word] = (words[word] as number) & ~(1 << (block & 31));
-    }
-    this.#stored(slot, -blockBytes(this.bytes(slot), block));
-  }
-
   /** The sums of cached blocks, as unsigned words. */
   sums(slot: number, first: number, count: number): number[] {
     if (!this.hasBlocks(slot, first, count)) throw new Error(`blocks ${first}+${count} of slot ${slot} are not cached`);
