@@ -81,10 +81,6 @@ export interface Intent {
   readonly orphanDeletes: readonly Uint8Array[];
 }
 
-export function isDirectory({ mode }: InodeAttributes): boolean {
-  return (mode & FileType.MASK) === FileType.DIRECTORY;
-}
-
 export function isOtherContent(a: InodeAttributes, b: InodeAttributes): boolean {
   return a.generation !== b.generation || a.size !== b.size;
 }

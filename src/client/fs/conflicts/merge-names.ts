@@ -13,9 +13,10 @@ import { dentryKey, dentryPrefix, inodeKey } from "#common/protocol/model/record
 import { narrowedMode } from "../posix/acl.ts";
 import { InodeFlag } from "../posix/vfs.ts";
 import type { InodeAttributes } from "../records/inode-record.ts";
+import { isDirectory } from "../records/inode-record.ts";
 import { aclSummaryOf } from "../records/spare-fields.ts";
 import type { FileRef } from "../shard/loaded.ts";
-import { type AddedName, type InodeIntent, type Intent, isDirectory, type RemovedName } from "./intent.ts";
+import type { AddedName, InodeIntent, Intent, RemovedName } from "./intent.ts";
 import { wasProtected, wasWrittenByOthers } from "./merge-attributes.ts";
 import type { NodeView, StoredInode } from "./node-view.ts";
 

@@ -16,12 +16,12 @@ import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion, type StoredMap } from "../records/composition.ts";
-import { FileType, type InodeAttributes, NO_REGIONS, regionFits, withGenerations } from "../records/inode-record.ts";
+import { FileType, type InodeAttributes, isDirectory, NO_REGIONS, regionFits, withGenerations } from "../records/inode-record.ts";
 import type { Change, ChangeResult } from "../shard/change.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import { regionPut } from "../write/flush.ts";
 import type { BatchChunks } from "./batch-chunks.ts";
-import { type InodeIntent, isDirectory } from "./intent.ts";
+import type { InodeIntent } from "./intent.ts";
 import type { Slot } from "./merge-names.ts";
 import type { NodeView, StoredInode } from "./node-view.ts";
 

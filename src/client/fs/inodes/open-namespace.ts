@@ -5,7 +5,7 @@ import { ROOT_INO } from "#common/protocol/limits.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
-import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS } from "../records/inode-record.ts";
+import { emptyAttributes, FileType, type InodeAttributes } from "../records/inode-record.ts";
 import { setBirthUs } from "../records/spare-fields.ts";
 import { inodePut } from "./inode-change.ts";
 import type { NamespaceCache } from "./namespace.ts";
@@ -15,29 +15,11 @@ const ROOT_PERMISSIONS = 0o755;
 /** The attributes of a new root directory. */
 export function newRoot(fileId: FileId, owner: { uid: number; gid: number }): InodeAttributes {
   const { sec, nsec } = now();
-  const attributes: InodeAttributes = {
-    fileId,
-    mode: FileType.DIRECTORY | ROOT_PERMISSIONS,
+  const attributes = {
+    ...emptyAttributes(fileId, FileType.DIRECTORY | ROOT_PERMISSIONS, sec, nsec),
     uid: owner.uid,
     gid: owner.gid,
-    rdev: 0,
     nlink: 1,
-    size: 0,
-    allocated: 0,
-    parent: 0,
-    generation: 0,
-    mtimeBumps: 0,
-    nameSum: NO_NAMES,
-    xattrSum: "",
-    flags: 0,
-    regionGenerations: NO_REGIONS,
-    atimeSec: sec,
-    atimeNsec: nsec,
-    mtimeSec: sec,
-    mtimeNsec: nsec,
-    ctimeSec: sec,
-    ctimeNsec: nsec,
-    target: "",
   };
   setBirthUs(attributes, sec * 1e6 + Math.floor(nsec / 1_000));
   return attributes;

@@ -7,7 +7,7 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import { ACCESS_ACL, type Acl, aclWithMode, DEFAULT_ACL, encodeAcl, isMinimal, modeWithAcl, summarizeAcls } from "../posix/acl.ts";
 import { now, type Timestamp } from "../posix/clock.ts";
 import type { Caller, Name } from "../posix/vfs.ts";
-import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS } from "../records/inode-record.ts";
+import { emptyAttributes, FileType, type InodeAttributes } from "../records/inode-record.ts";
 import { birthUsOf, setAclSummary, setBirthUs } from "../records/spare-fields.ts";
 import { xattrSum } from "../records/xattr-sum.ts";
 import type { PlainPut } from "../shard/change.ts";
@@ -45,30 +45,14 @@ export class NewInode {
     this.number = number;
     this.time = { sec, nsec };
     this.type = type;
-    this.attributes = {
-      fileId: newFileId(),
-      mode: type | (mode & PERMISSIONS) | (inheritsGroup && isDirectory ? SET_GID : 0),
-      uid: caller.uid,
-      gid: inheritsGroup ? dir.gid : caller.gid,
-      rdev: details.rdev ?? 0,
-      nlink: 0,
-      size: target.length,
-      allocated: 0,
-      parent: isDirectory ? dir.number : 0,
-      generation: 0,
-      mtimeBumps: 0,
-      nameSum: NO_NAMES,
-      xattrSum: "",
-      flags: 0,
-      regionGenerations: NO_REGIONS,
-      atimeSec: sec,
-      atimeNsec: nsec,
-      mtimeSec: sec,
-      mtimeNsec: nsec,
-      ctimeSec: sec,
-      ctimeNsec: nsec,
-      target,
-    };
+    const fullMode = type | (mode & PERMISSIONS) | (inheritsGroup && isDirectory ? SET_GID : 0);
+    this.attributes = emptyAttributes(newFileId(), fullMode, sec, nsec);
+    this.attributes.uid = caller.uid;
+    this.attributes.gid = inheritsGroup ? dir.gid : caller.gid;
+    this.attributes.rdev = details.rdev ?? 0;
+    this.attributes.size = target.length;
+    this.attributes.parent = isDirectory ? dir.number : 0;
+    this.attributes.target = target;
     setBirthUs(this.attributes, sec * 1e6 + nsec / 1_000);
     if (details.copyOf !== undefined) this.#copy(details.copyOf.attributes, details.copyOf.xattrs);
     else if (type === FileType.SYMLINK) return;

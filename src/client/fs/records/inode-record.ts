@@ -87,6 +87,38 @@ export interface InodeAttributes {
   target: Name;
 }
 
+/** The attributes of an empty inode that belongs to root and has no link. All its times are `sec` and `nsec`. */
+export function emptyAttributes(fileId: FileId, mode: number, sec: number, nsec: number): InodeAttributes {
+  return {
+    fileId,
+    mode,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    nlink: 0,
+    size: 0,
+    allocated: 0,
+    parent: 0,
+    generation: 0,
+    mtimeBumps: 0,
+    nameSum: NO_NAMES,
+    xattrSum: "",
+    flags: 0,
+    regionGenerations: NO_REGIONS,
+    atimeSec: sec,
+    atimeNsec: nsec,
+    mtimeSec: sec,
+    mtimeNsec: nsec,
+    ctimeSec: sec,
+    ctimeNsec: nsec,
+    target: "",
+  };
+}
+
+export function isDirectory({ mode }: InodeAttributes): boolean {
+  return (mode & FileType.MASK) === FileType.DIRECTORY;
+}
+
 /** A decrypted record does not have the format of this version. */
 export class RecordFormatError extends Error {
   override readonly name = "RecordFormatError";

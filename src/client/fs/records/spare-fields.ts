@@ -5,24 +5,20 @@
  *   birth time    a directory's `target`, in decimal; `mtimeBumps` of other inodes. Microseconds since the epoch; "" and 0: unknown
  *   ACL summary   `rdev`, except for devices, which have none (../posix/acl.ts)
  */
-import { FileType, type InodeAttributes } from "./inode-record.ts";
+import { FileType, type InodeAttributes, isDirectory } from "./inode-record.ts";
 
 export function isDevice(mode: number): boolean {
   const type = mode & FileType.MASK;
   return type === FileType.BLOCK || type === FileType.CHARACTER;
 }
 
-function isDirectory(mode: number): boolean {
-  return (mode & FileType.MASK) === FileType.DIRECTORY;
-}
-
 /** The birth time in microseconds since the epoch, or 0 if it is unknown. */
-export function birthUsOf({ mode, target, mtimeBumps }: InodeAttributes): number {
-  return isDirectory(mode) ? Number(target) || 0 : mtimeBumps;
+export function birthUsOf(attributes: InodeAttributes): number {
+  return isDirectory(attributes) ? Number(attributes.target) || 0 : attributes.mtimeBumps;
 }
 
 export function setBirthUs(attributes: InodeAttributes, birthUs: number): void {
-  if (isDirectory(attributes.mode)) attributes.target = birthUs === 0 ? "" : String(birthUs);
+  if (isDirectory(attributes)) attributes.target = birthUs === 0 ? "" : String(birthUs);
   else attributes.mtimeBumps = birthUs;
 }
 

@@ -13,16 +13,10 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { COMMIT_TARGET_BYTES } from "#common/protocol/limits.ts";
 import type { Check, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey, inodePrefix, isAttrKey, isRegionKey, prefixEnd, regionOfKey } from "#common/protocol/model/record-keys.ts";
+import { inodePut } from "../inodes/inode-change.ts";
 import { type ChunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";
-import {
-  decodeInode,
-  encodeInode,
-  type InodeAttributes,
-  RecordFormatError,
-  regionFits,
-  relocatedGeneration,
-} from "../records/inode-record.ts";
+import { decodeInode, type InodeAttributes, RecordFormatError, regionFits, relocatedGeneration } from "../records/inode-record.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { RewriteStep } from "./rewrite-step.ts";
 import { afterKey, commitMoved, isOldRecord, type KeyedRecord, pages, type RewriteTools } from "./rewrite-tools.ts";
@@ -155,7 +149,7 @@ async function collect(
     }
   }
   batch.next = null;
-  if (batch.puts.length === 0 && attributesAreOld) batch.puts.push(attributesPut(number, attributes));
+  if (batch.puts.length === 0 && attributesAreOld) batch.puts.push(inodePut(number, attributes));
   return batch;
 }
 
@@ -217,13 +211,9 @@ async function commit(tools: RewriteTools, number: number, { record, attributes 
   const puts = batch.puts.filter(({ key }) => !isAttrKey(key));
   const result = await commitMoved(tools, {
     checks: [{ kind: "version", key: inodeKey(number), version: record.version }, ...batch.checks],
-    puts: [...puts, attributesPut(number, after)],
+    puts: [...puts, inodePut(number, after)],
     isRelocation,
   });
   if (result === null) tools.mover.forget();
   return result?.ok === true;
-}
-
-function attributesPut(number: number, attributes: InodeAttributes): PlainPut {
-  return { key: inodeKey(number), fileId: attributes.fileId, link: 0, chunks: [], plaintext: encodeInode(attributes) };
 }

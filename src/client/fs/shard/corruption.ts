@@ -11,7 +11,7 @@ import { INO_MAX } from "#common/protocol/limits.ts";
 import { inodeOfKey, isAttrKey, isRegionKey, isXattrKey, NAME_HASH_BYTES, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
-import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS, RecordFormatError } from "../records/inode-record.ts";
+import { emptyAttributes, FileType, type InodeAttributes, RecordFormatError } from "../records/inode-record.ts";
 
 /** Corrupt records that are remembered, so that each is logged once. At the limit the set is cleared. */
 const LOGGED_MAX = 4_096;
@@ -54,30 +54,7 @@ export function isPlaceholderNumber(number: number): boolean {
 /** Substitutes for corrupt attributes. They let a directory be entered; for other inodes only the type matters. */
 export function placeholderAttributes({ type, parent, fileId }: KnownOfInode): InodeAttributes {
   const isDirectory = type === FileType.DIRECTORY;
-  return {
-    fileId,
-    mode: type | (isDirectory ? PRIVATE_DIRECTORY : 0),
-    uid: 0,
-    gid: 0,
-    rdev: 0,
-    nlink: 1,
-    size: 0,
-    allocated: 0,
-    parent: isDirectory ? parent : 0,
-    generation: 0,
-    mtimeBumps: 0,
-    nameSum: NO_NAMES,
-    xattrSum: "",
-    flags: 0,
-    regionGenerations: NO_REGIONS,
-    atimeSec: 0,
-    atimeNsec: 0,
-    mtimeSec: 0,
-    mtimeNsec: 0,
-    ctimeSec: 0,
-    ctimeNsec: 0,
-    target: "",
-  };
+  return { ...emptyAttributes(fileId, type | (isDirectory ? PRIVATE_DIRECTORY : 0), 0, 0), nlink: 1, parent: isDirectory ? parent : 0 };
 }
 
 /** Thrown to callers that need a corrupt record. It has no cause, because the record was already logged. */

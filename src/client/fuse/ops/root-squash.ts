@@ -6,7 +6,7 @@
 import { narrowedMode } from "#client/fs/posix/acl.ts";
 import { FsError } from "#client/fs/posix/errno.ts";
 import { type Attr, after, type Name, OpenFlag, type Vfs } from "#client/fs/posix/vfs.ts";
-import { FileType } from "#client/fs/records/inode-record.ts";
+import { isDevice } from "#client/fs/records/spare-fields.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import type { OwnerOverride } from "../wire/attributes.ts";
@@ -149,9 +149,4 @@ export function accessOf(flags: number): number {
   const access = flags & OpenFlag.O_ACCMODE;
   const writes = access !== OpenFlag.O_RDONLY || (flags & OpenFlag.O_TRUNC) !== 0;
   return (access === OpenFlag.O_WRONLY ? 0 : READ) | (writes ? WRITE : 0);
-}
-
-function isDevice(mode: number): boolean {
-  const type = mode & FileType.MASK;
-  return type === FileType.BLOCK || type === FileType.CHARACTER;
 }
