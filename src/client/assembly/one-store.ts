@@ -26,12 +26,10 @@ export async function requireOneStore(link: Omit<NodeClientOptions, "role">, fir
 
 /** The store instance in hexadecimal. null: the node is unreachable or refuses us. */
 async function instanceAt(link: Omit<NodeClientOptions, "role">, addr: string): Promise<string | null> {
-  const client = new NodeClient({ ...link, addrs: [addr], role: "data", connectTimeoutMs: LOOK_TIMEOUT_MS });
+  await using client = new NodeClient({ ...link, addrs: [addr], role: "data", connectTimeoutMs: LOOK_TIMEOUT_MS });
   try {
     return (await client.connect()).store.instance.toHex();
   } catch {
     return null;
-  } finally {
-    await client.close();
   }
 }

@@ -15,7 +15,7 @@ export async function withClient<T>(
   connect = (client: NodeClient): Promise<unknown> => client.connect(),
   role: "meta" | "data" = "meta",
 ): Promise<T> {
-  const client = new NodeClient({
+  await using client = new NodeClient({
     addrs,
     tls,
     sessionId: crypto.getRandomValues(new Uint8Array(SESSION_ID_BYTES)),
@@ -24,10 +24,6 @@ export async function withClient<T>(
     requestTimeoutMs: REQUEST_TIMEOUT_MS,
     connectTimeoutMs: CONNECT_TIMEOUT_MS,
   });
-  try {
-    await connect(client);
-    return await work(client);
-  } finally {
-    await client.close();
-  }
+  await connect(client);
+  return await work(client);
 }

@@ -93,19 +93,15 @@ export class LateChunkKeys {
 
   /** Uses its own session, because the delta ids of the client's session belong to its namespaces. */
   async #write(refs: readonly ChunkRef[]): Promise<void> {
-    const node = new NodeClient({ ...this.#link, sessionId: new Uint8Array(randomBytes(SESSION_ID_BYTES)), role: "meta" });
-    try {
-      await node.connect();
-      const writer = new ChunkKeyWriter(node, this.#ring);
-      for (const [ns, own] of Map.groupBy(refs, ({ namespace }) => namespace)) {
-        if (ns === undefined) continue;
-        await writer.store(ns, own).catch((error: unknown) => {
-          const isDeleted = error instanceof NodeError && error.code === "not_found";
-          if (!isDeleted) throw error;
-        });
-      }
-    } finally {
-      await node.close();
+    await using node = new NodeClient({ ...this.#link, sessionId: new Uint8Array(randomBytes(SESSION_ID_BYTES)), role: "meta" });
+    await node.connect();
+    const writer = new ChunkKeyWriter(node, this.#ring);
+    for (const [ns, own] of Map.groupBy(refs, ({ namespace }) => namespace)) {
+      if (ns === undefined) continue;
+      await writer.store(ns, own).catch((error: unknown) => {
+        const isDeleted = error instanceof NodeError && error.code === "not_found";
+        if (!isDeleted) throw error;
+      });
     }
   }
 }
