@@ -6,7 +6,7 @@ import { dlopen, FFIType } from "bun:ffi";
 import { AF_UNIX, EAGAIN, EINTR, SOCK_CLOEXEC, SOCK_NONBLOCK } from "./constants.ts";
 import { LibcError } from "./errors.ts";
 import { cmsghdr, iovec, msghdr, sockaddr_un } from "./layout.ts";
-import { close, errno } from "./libc.ts";
+import { check, close, errno } from "./libc.ts";
 import { MappedMemory } from "./memory.ts";
 
 /** sys/socket.h */
@@ -37,11 +37,6 @@ const library = dlopen("libc.so.6", {
   recvmsg: { args: ["int", "ptr", "int"], returns: FFIType.i64_fast },
 });
 const libc = library.symbols;
-
-function check(call: string, result: number): number {
-  if (result < 0) throw new LibcError(call, errno());
-  return result;
-}
 
 function newSocket(): number {
   return check("socket", libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0));

@@ -6,7 +6,7 @@ import { dlopen, FFIType, type Pointer } from "bun:ffi";
 import { isIP } from "node:net";
 import { O_CLOEXEC, SOCK_CLOEXEC, SOCK_NONBLOCK } from "./constants.ts";
 import { LibcError } from "./errors.ts";
-import { close, errno } from "./libc.ts";
+import { check, close, errno } from "./libc.ts";
 
 /** sys/socket.h, netinet/in.h, netinet/tcp.h, errno.h */
 const AF_INET = 2;
@@ -62,11 +62,6 @@ let loaded: ReturnType<typeof load> | undefined;
 function libc(): ReturnType<typeof load> {
   loaded ??= load();
   return loaded;
-}
-
-function check(call: string, result: number): number {
-  if (result < 0) throw new LibcError(call, errno());
-  return result;
 }
 
 /** @throws RangeError unless `ip` is an IP address */

@@ -1,12 +1,14 @@
 /** Implements `kiseki cluster init`: writes the cluster's name, its CA, and the locations of etcd and the chunks to one file. */
+
 import { resolve } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { CHUNKS_EXPECTED } from "#common/config/chunks-place.ts";
 import { isRemoteHttp, isRemoteHttps } from "#common/config/loopback.ts";
-import { readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
+import { readTextFile } from "#common/config/syntax/text-file.ts";
 import { parseSeconds } from "#common/config/syntax/units.ts";
+import { messageOf } from "#common/message-of.ts";
 import { newCluster, readCluster } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { type ClusterFile, clusterFileSchema } from "#node/cluster/cluster-file.ts";
 import { INSECURE_SUFFIX } from "#node/cluster/etcd/messages.ts";
@@ -31,17 +33,16 @@ function textOf(option: string, path: string | undefined): string | undefined {
   try {
     return readTextFile(path);
   } catch (error) {
-    throw new CommandError(ExitStatus.failure, `${option} ${path}: can't be read (${reasonOf(error)})`, { cause: error });
+    throw new CommandError(ExitStatus.failure, `${option} ${path}: can't be read (${messageOf(error)})`, { cause: error });
   }
 }
 
 /** The password comes from a file, because every user of a host can read a command line. @throws CommandError, which quotes no secret */
 function loginOf({ etcd, etcdUser: user, etcdPasswordFile: path }: ClusterInitOptions): ClusterFile["etcd"]["login"] {
-  const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
-  if (etcd.includes("@")) throw usage("--etcd: a URL cannot carry a user or password; give --etcd-user and --etcd-password-file");
+  if (etcd.includes("@")) throw usageError("--etcd: a URL cannot carry a user or password; give --etcd-user and --etcd-password-file");
   if (user === undefined && path === undefined) return undefined;
   if (user === undefined || user === "") throw new UsageError("--etcd-password-file needs a user; give --etcd-user NAME");
-  if (user.includes(":")) throw usage("--etcd-user: expected a name without a password; put the password into --etcd-password-file");
+  if (user.includes(":")) throw usageError("--etcd-user: expected a name without a password; put the password into --etcd-password-file");
   if (path === undefined) throw new UsageError("--etcd-user needs a password; give --etcd-password-file FILE");
   const [password = ""] = (textOf("--etcd-password-file", path) ?? "").split("\n");
   if (password === "")

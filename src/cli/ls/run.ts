@@ -4,9 +4,10 @@ import { stat } from "node:fs/promises";
 import { namesOf } from "#client/admin/namespace-table.ts";
 import type { Name } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
+import { formatEndpoint } from "#client/sync/endpoints.ts";
 import { followLinks } from "#client/sync/follow-links.ts";
 import { openLocalDirectory } from "#client/sync/local-tree.ts";
-import { endsInSlash, formatLocation, type GivenLocation, type Location, parentOf } from "#client/sync/location.ts";
+import { endsInSlash, type GivenLocation, type Location, parentOf } from "#client/sync/location.ts";
 import type { OpenNamespaces } from "#client/sync/open-locations.ts";
 import { type Directory, nameOf, textOf } from "#client/sync/tree.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -48,10 +49,6 @@ async function listNamespaces(options: LsOptions): Promise<void> {
 
 /** An argument: a path in a mount, or a location. */
 type Given = string | Location;
-
-function labelOf(given: Given): string {
-  return typeof given === "string" ? given : formatLocation(given);
-}
 
 function below(given: Given, path: Name): Given {
   return typeof given === "string" ? join(given, textOf(path)) : { ...given, path: [...given.path, ...path.split("/")] };
@@ -95,7 +92,7 @@ class Listing implements Printer {
   }
 
   async #printEntries(given: Given, directory: Directory): Promise<void> {
-    if (this.#hasHeadings) await writeLines([...(this.#isFirst ? [] : [""]), `${shown(labelOf(given))}:`], this.#options);
+    if (this.#hasHeadings) await writeLines([...(this.#isFirst ? [] : [""]), `${shown(formatEndpoint(given))}:`], this.#options);
     this.#isFirst = false;
     const onFailure = (path: Name, error: unknown): void => reportEntryFailure(below(given, path), error);
     for await (const entries of entriesOf(directory, { options: this.#options, onFailure })) await this.#write(given, entries);
@@ -103,12 +100,12 @@ class Listing implements Printer {
 
   /** Without `name`, prints the directory itself. */
   async #printOne(given: Given, directory: Directory, name: Name | undefined): Promise<void> {
-    const path = this.#options.json === true ? "" : nameOf(labelOf(given));
+    const path = this.#options.json === true ? "" : nameOf(formatEndpoint(given));
     const entry =
       name === undefined
         ? { path, type: FileType.DIRECTORY, stat: await directory.stat(), target: null }
         : await entryOf(directory, name, path);
-    if (entry === null) throw new CommandError(ExitStatus.failure, `${labelOf(given)}: no such file or directory`);
+    if (entry === null) throw new CommandError(ExitStatus.failure, `${formatEndpoint(given)}: no such file or directory`);
     this.#isFirst = false;
     await this.#write(given, [entry]);
   }

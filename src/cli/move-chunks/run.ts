@@ -3,7 +3,7 @@ import { accessSync, constants, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { CHUNKS_EXPECTED, formatChunksPlace, parseChunksPlace } from "#common/config/chunks-place.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { otherOwnerOf } from "#common/process/hand-over.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { canonicalPath } from "#node/chunks/nesting/place.ts";
@@ -17,8 +17,6 @@ import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { MoveChunksOptions } from "./options.ts";
-
-const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
 
 function clusterOf({ cluster, out, switch: isSwitch }: MoveChunksOptions): MovedCluster | null {
   const needsOut = cluster !== undefined && isSwitch === true;
@@ -42,16 +40,16 @@ function isInside(path: string, directory: string): boolean {
 
 function targetOf(options: MoveChunksOptions, dataDir: string, cluster: MovedCluster | null): StoreAddress {
   const place = parseChunksPlace(options.to);
-  if (place === null && /^([a-z][a-z\d+.-]*:|$)/i.test(options.to)) throw usage(`--to: expected ${CHUNKS_EXPECTED}, or a directory`);
+  if (place === null && /^([a-z][a-z\d+.-]*:|$)/i.test(options.to)) throw usageError(`--to: expected ${CHUNKS_EXPECTED}, or a directory`);
   const access = accessOf({ ...options, chunks: place === null ? undefined : options.to }, "--to");
   if (place !== null) return { chunks: formatChunksPlace(place), access };
   const path = resolve(options.to);
   if (cluster === null) {
     if (isInside(path, dataDir) && isInside(dataDir, path)) return { chunks: null, access };
-    throw usage(`--to ${path}: without --cluster, give an object store, or the node's own data directory ${dataDir}`);
+    throw usageError(`--to ${path}: without --cluster, give an object store, or the node's own data directory ${dataDir}`);
   }
   const used = [dataDir, cluster.file.chunks].find((other) => other.startsWith("/") && (isInside(path, other) || isInside(other, path)));
-  if (used !== undefined) throw usage(`--to ${path}: overlaps ${used}, which is in use; give a separate directory`);
+  if (used !== undefined) throw usageError(`--to ${path}: overlaps ${used}, which is in use; give a separate directory`);
   return { chunks: path, access };
 }
 

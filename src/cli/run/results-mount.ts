@@ -13,7 +13,7 @@ import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { MountAttempts } from "../mount/attempts.ts";
 import { startInBackground } from "../mount/background.ts";
 import { checkIsDirectory, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
-import { say } from "./say.ts";
+import { say } from "../shared/output/say.ts";
 
 /** These options describe the job's data, or name something that two mounts cannot share. */
 const OF_DATA_MOUNT: readonly MountOptionName[] = [

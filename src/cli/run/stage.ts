@@ -1,11 +1,12 @@
 /** Implements `kiseki run --stage`. The mount does the fetching, as for `kiseki stage`. */
+
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { datasetPath, locate } from "../shared/mounts/mounted-path.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { say } from "../shared/output/say.ts";
 import { namesLocation } from "../shared/places/syntax.ts";
 import { poolOfMount } from "../stage/pools.ts";
 import { stageInto } from "../stage/stage-into.ts";
-import { say } from "./say.ts";
 
 /** Stages each dataset that the mount's pool lacks, so that one job script serves with and without Slurm's Prolog. @throws CommandError */
 export async function stageDatasets(mountpoint: string, texts: readonly string[], stop: AbortSignal): Promise<void> {

@@ -1,6 +1,6 @@
 /** The number and the ports of a node's chunk servers, from --chunk-servers and --chunk-server-port. */
 
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { MachineSize } from "#common/process/system/machine-size.ts";
 import { parseAddress } from "#common/protocol/address.ts";
 import { MIB } from "#common/protocol/limits.ts";
@@ -44,19 +44,18 @@ export function serverPortsOf(
   { node, own, hasTcpDirect }: NodePorts,
   machine: () => MachineSize,
 ): Required<Pick<ChildServerOptions, "ports" | "tcpDirectPorts" | "isRequired">> {
-  const usage = (text: string): CommandError => new CommandError(ExitStatus.usage, text);
   if (chunkServers !== undefined && !(/^\d+$/.test(chunkServers) && Number(chunkServers) <= SERVERS_MAX))
-    throw usage(`--chunk-servers ${chunkServers}: expected a number from 0 to ${SERVERS_MAX}`);
+    throw usageError(`--chunk-servers ${chunkServers}: expected a number from 0 to ${SERVERS_MAX}`);
   const count = chunkServers === undefined ? defaultServerCount(machine()) : Number(chunkServers);
   const isRequired = (chunkServers ?? chunkServerPort) !== undefined;
   const defaultFirst = node === 0 ? 0 : FIRST_BLOCK + BLOCK_PORTS * (node % BLOCKS);
   const first = chunkServerPort === undefined ? defaultFirst : parseAddress(`host:${chunkServerPort}`)?.port;
-  if (first === undefined) throw usage(`--chunk-server-port ${chunkServerPort}: expected a port from 1 to ${PORT_MAX}`);
+  if (first === undefined) throw usageError(`--chunk-server-port ${chunkServerPort}: expected a port from 1 to ${PORT_MAX}`);
   const all = Array.from({ length: (hasTcpDirect ? 2 : 1) * count }, (_, i) => (first === 0 ? 0 : first + i));
   const range = `the chunk servers need the ports ${first} to ${all.at(-1)}`;
-  if (all.some((port) => port > PORT_MAX)) throw usage(`${range}; give a lower --chunk-server-port`);
+  if (all.some((port) => port > PORT_MAX)) throw usageError(`${range}; give a lower --chunk-server-port`);
   const clash = all.find((port) => port !== 0 && own.includes(port));
-  if (isRequired && clash !== undefined) throw usage(`${range}, and the node itself has ${clash}; give another --chunk-server-port`);
+  if (isRequired && clash !== undefined) throw usageError(`${range}, and the node itself has ${clash}; give another --chunk-server-port`);
   const free = all.map((port) => (own.includes(port) ? 0 : port));
   return { ports: free.slice(0, count), tcpDirectPorts: free.slice(count), isRequired };
 }

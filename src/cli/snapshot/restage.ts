@@ -1,10 +1,11 @@
 /** A staged dataset keeps its files despite other clients' changes. So the mount that a restore has named must stage its datasets again. */
+
 import { ControlClient } from "#client/control/client.ts";
 import { isAtOrBelow } from "#client/fs/names/user-view.ts";
 import { messageOf } from "#common/message-of.ts";
-import { printable } from "#common/process/printable.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import { datasetPath } from "../shared/mounts/mounted-path.ts";
+import { warn } from "../shared/output/say.ts";
 import type { TreeTarget } from "./tree-target.ts";
 
 /** A dataset that cannot be staged, as when the restore has deleted it, is released. A failure is a warning, because the restore is done. */
@@ -27,8 +28,4 @@ export async function restage({ located }: TreeTarget, stop: AbortSignal): Promi
       `${located.mount.mountpoint}: its staged datasets may show the files from before the restore; stage them again: ${messageOf(error)}`,
     );
   }
-}
-
-function warn(message: string): void {
-  process.stderr.write(`kiseki: warning: ${printable(message)}\n`);
 }

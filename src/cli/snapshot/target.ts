@@ -7,7 +7,7 @@ import { type GivenLocation, isLocation, parseGivenLocation } from "#client/sync
 import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { messageOf } from "#common/message-of.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { passphraseSource } from "#common/process/passphrase.ts";
 import { printable } from "#common/process/printable.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
@@ -46,19 +46,19 @@ export function parseArguments(
   min: number,
   max: number,
 ): { where: Where; names: string[] } {
-  const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
   const [first = ""] = given;
   const names = given.slice(namespace === undefined ? 1 : 0);
   if (namespace === undefined && first === "") throw new UsageError("give a path in a mount, kiseki://NAMESPACE, or --namespace NAME");
   if (namespace !== undefined && !NAMESPACE_NAME_PATTERN.test(namespace))
-    throw usage(`--namespace ${namespace}: expected the name of one namespace; see: kiseki namespace list`);
+    throw usageError(`--namespace ${namespace}: expected the name of one namespace; see: kiseki namespace list`);
   if (namespace !== undefined && (names.length > max || first.includes("/")))
-    throw usage(`${first}: --namespace takes the place of a path; for a path without a mount, write kiseki://${namespace}/PATH`);
+    throw usageError(`${first}: --namespace takes the place of a path; for a path without a mount, write kiseki://${namespace}/PATH`);
   if (names.length < min) throw new UsageError("give the snapshot's name after the path, or with --namespace in place of the path");
   for (const name of names) checkName(name, "snapshot name");
   if (namespace !== undefined) return { where: { namespace, snapshot: null, path: [] }, names };
   const where = isLocation(first) ? parseGivenLocation(first) : first;
-  if (typeof where !== "string" && where.snapshot !== null) throw usage(`${first}: omit the @, and give the snapshot as the next argument`);
+  if (typeof where !== "string" && where.snapshot !== null)
+    throw usageError(`${first}: omit the @, and give the snapshot as the next argument`);
   return { where, names };
 }
 

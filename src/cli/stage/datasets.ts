@@ -3,7 +3,7 @@ import { closeSync, openSync, readSync } from "node:fs";
 import { formatLocation, type Location, parseLocation } from "#client/sync/location.ts";
 import { textOf } from "#client/sync/tree.ts";
 import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { MIB } from "#common/protocol/limits.ts";
@@ -26,24 +26,21 @@ export interface NamedDataset {
   readonly pool?: string;
 }
 
-function usage(message: string): CommandError {
-  return new CommandError(ExitStatus.usage, message);
-}
-
 /**
  * @param source the option or line that gave it, for messages
  * @param mayBeMounted false: the text may be a job's, so nothing on this machine is looked up for it
  * @throws CommandError
  */
 export function namedDataset(source: string, text: string, mayBeMounted = true): NamedDataset {
-  if (pathBytes(text).length > PATH_MAX_BYTES) throw usage(`${source} names a path of more than ${PATH_MAX_BYTES} bytes`);
+  if (pathBytes(text).length > PATH_MAX_BYTES) throw usageError(`${source} names a path of more than ${PATH_MAX_BYTES} bytes`);
   if (namesLocation(text)) {
     const location = parseLocation(text);
     return { path: `/${textOf(location.path.join("/"))}`, mount: null, location };
   }
   const located = text === "" || !mayBeMounted ? null : locate(text);
   if (located !== null) return { path: datasetPath(located), mount: located.mount };
-  if (!text.startsWith("/")) throw usage(`${source} ${text}: expected an absolute path from the mount's root: /data for MOUNTPOINT/data`);
+  if (!text.startsWith("/"))
+    throw usageError(`${source} ${text}: expected an absolute path from the mount's root: /data for MOUNTPOINT/data`);
   return { path: normalize(text), mount: null };
 }
 
@@ -58,7 +55,7 @@ function readList(file: string): Buffer {
   } catch (error) {
     throw new CommandError(ExitStatus.failure, `--from-file ${file}: ${(error as Error).message}`, { cause: error });
   }
-  if (length > LIST_MAX_BYTES) throw usage(`--from-file ${file}: more than 1 MiB; list directories instead of their files`);
+  if (length > LIST_MAX_BYTES) throw usageError(`--from-file ${file}: more than 1 MiB; list directories instead of their files`);
   return bytes.subarray(0, length);
 }
 
@@ -70,7 +67,7 @@ export function listedDatasets(file: string): NamedDataset[] {
   const entries = isByLine ? text.split(/\r\n?|\n/).map((line) => line.replace(/^\uFEFF+/, "")) : text.split("\0");
   const isSkipped = (entry: string): boolean => entry.trim() === "" || (isByLine && entry.startsWith("#"));
   const datasets = entries.flatMap((entry, i) => (isSkipped(entry) ? [] : [namedDataset(`${file}: line ${i + 1}:`, entry)]));
-  if (datasets.length === 0) throw usage(`--from-file ${file}: lists no path; write one on each line`);
+  if (datasets.length === 0) throw usageError(`--from-file ${file}: lists no path; write one on each line`);
   return datasets;
 }
 

@@ -1,4 +1,5 @@
 /** `kiseki stage --keep`: stages into cache_shared without a mount, prints the path of each dataset's pool, and exits. */
+
 import { statSync } from "node:fs";
 import type { ClientJob } from "#client/assembly/client-job.ts";
 import { KEEPING_FORBIDDEN, keptSettings } from "#client/assembly/kept-settings.ts";
@@ -14,12 +15,13 @@ import type { StageProgress } from "#client/staging/reports.ts";
 import { type StageOptions, withinLimits } from "#client/staging/run-limits.ts";
 import { type GivenOptions, resolveClientConfig } from "#common/config/mount-config.ts";
 import { createLogger } from "#common/log.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { takeStartupWarnings } from "#common/process/lifecycle/startup-warnings.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { say } from "../shared/output/say.ts";
 import { progressText, RateMeter } from "./progress.ts";
 import { protectSnapshot } from "./protect-snapshot.ts";
 import { countdown, warnOfCorruptKept } from "./stage-into.ts";
@@ -37,8 +39,6 @@ export interface KeepOrder {
 
 /** Scripts capture the output, so without a terminal a run shows its own progress only after this time. */
 const QUIET_MS = 30_000;
-
-const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
 
 /** @throws CommandError, StagingError, and the errors of openClient */
 export async function stageToKeep(order: KeepOrder): Promise<void> {
@@ -70,18 +70,15 @@ export async function stageToKeep(order: KeepOrder): Promise<void> {
   }
 }
 
-function say(text: string): void {
-  process.stderr.write(`kiseki: ${printable(text)}\n`);
-}
-
 async function jobOf(given: GivenOptions, jobDirectory: string | null): Promise<ClientJob> {
   const asked = resolveClientConfig(given);
-  if (asked.cacheShared == null) throw usage("--keep needs a directory for the pools; give --cache-shared DIR");
+  if (asked.cacheShared == null) throw usageError("--keep needs a directory for the pools; give --cache-shared DIR");
   if (jobDirectory !== null && statSync(jobDirectory, { throwIfNoEntry: false })?.isDirectory() !== true)
-    throw usage(`--link-into ${jobDirectory}: is not a directory; create it first`);
+    throw usageError(`--link-into ${jobDirectory}: is not a directory; create it first`);
   const credentials = await openCredentials(asked);
   const config = withinGrant(asked, given.texts, credentials);
-  if (config.snapshot === null) throw usage("--keep needs a snapshot; name it as in kiseki://NAMESPACE@SNAPSHOT/PATH, or give --snapshot");
+  if (config.snapshot === null)
+    throw usageError("--keep needs a snapshot; name it as in kiseki://NAMESPACE@SNAPSHOT/PATH, or give --snapshot");
   using directory = await KeptDirectory.create(asked.cacheShared);
   if (directory === null)
     throw new CommandError(
@@ -99,7 +96,7 @@ function keeperOf(job: ClientJob, client: Client): Keeper {
   const refusal = !policy.staging_enabled ? "the cache policy does not allow staging" : policy.wipe_required ? KEEPING_FORBIDDEN : null;
   if (refusal !== null) throw new CommandError(ExitStatus.failure, `${refusal}; see: kiseki policy show-effective`);
   const settings = keptSettings(job, client);
-  if (settings === null) throw usage("--keep stages from one namespace; choose it with --namespace");
+  if (settings === null) throw usageError("--keep stages from one namespace; choose it with --namespace");
   const getTimeoutMs = lifecycle.wait.firstAttemptMs;
   return new Keeper({ settings, node, keys, arena, get: getForStaging, getTimeoutMs, mount: null, log: job.log });
 }

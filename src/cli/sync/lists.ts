@@ -5,7 +5,7 @@ import { FileList } from "#client/sync/file-list.ts";
 import { Filter, type FilterRule } from "#client/sync/filter.ts";
 import { nameOf } from "#client/sync/tree.ts";
 import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { pathText } from "#common/protocol/codec/path-text.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import type { SyncCommandOptions } from "./options.ts";
@@ -20,10 +20,6 @@ interface Line {
   readonly origin: string;
 }
 
-function usage(message: string): CommandError {
-  return new CommandError(ExitStatus.usage, message);
-}
-
 /** @throws CommandError */
 export async function readSelection({
   rules,
@@ -33,7 +29,7 @@ export async function readSelection({
 }: SyncCommandOptions): Promise<{ filter: Filter; list: FileList | undefined }> {
   const files = rules.flatMap((rule) => ("file" in rule ? rule.file : []));
   if ([...files, filesFrom].filter((file) => file === "-").length > 1)
-    throw usage("only one list can come from standard input; give the other as a file");
+    throw usageError("only one list can come from standard input; give the other as a file");
   const expanded: FilterRule[] = [];
   for (const rule of rules) {
     if ("file" in rule) for (const line of await readLines("--exclude-from", rule.file, from0)) addLine(expanded, line);
@@ -46,7 +42,7 @@ export async function readSelection({
   if (filesFrom === undefined) return { filter, list: undefined };
   const list = new FileList(recursive);
   for (const { text, origin } of await readLines("--files-from", filesFrom, from0)) {
-    if (text.split("/").includes("..")) throw usage(`${origin} ${text}: write the path from the source's root, without ".."`);
+    if (text.split("/").includes("..")) throw usageError(`${origin} ${text}: write the path from the source's root, without ".."`);
     list.add(nameOf(text));
   }
   return { filter, list };
@@ -68,9 +64,9 @@ async function readLines(flag: Flag, file: string, isByNul: boolean): Promise<It
   const bytes = await readBounded(flag, file);
   const content = decodeUtf16(bytes) ?? pathText(bytes);
   if (!isByNul && content.includes("\0"))
-    throw usage(`${flag} ${file}: it has NUL bytes; save it as UTF-8, or add --from0 if they separate its entries`);
+    throw usageError(`${flag} ${file}: it has NUL bytes; save it as UTF-8, or add --from0 if they separate its entries`);
   if (isByNul && !content.includes("\0") && content.includes("\n"))
-    throw usage(`${flag} ${file}: it has lines, but with --from0 each entry of every list ends in NUL`);
+    throw usageError(`${flag} ${file}: it has lines, but with --from0 each entry of every list ends in NUL`);
   // Joining files leaves a byte order mark at the start of any line.
   return content
     .split(isByNul ? "\0" : /\r\n?|\n/)

@@ -2,7 +2,7 @@
 import type { WantedNamespace } from "#client/admin/issue-grant.ts";
 import { DAY_MS, parseDuration, SECOND_MS } from "#common/config/syntax/units.ts";
 import { LABEL_PATTERN } from "#common/pki/grant-scope.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { GRANTED_NAMESPACES_MAX } from "#common/protocol/messages/grants.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -12,25 +12,21 @@ import type { TenantGrantOptions } from "./options.ts";
 const LIFETIME_MAX_DAYS = 3_650;
 const ENTRY = /^(?<name>[^@:]+)(?:@(?<snapshot>.+?))?(?::(?<access>ro|rw))?$/;
 
-function usage(message: string): CommandError {
-  return new CommandError(ExitStatus.usage, message);
-}
-
 /** @throws CommandError */
 export function wantedNamespaces(options: Pick<TenantGrantOptions, "namespace" | "readOnly" | "snapshot">): WantedNamespace[] {
   const entries = options.namespace.flatMap((text) => text.split(",").map((entry) => entry.trim()));
-  if (entries.length > GRANTED_NAMESPACES_MAX) throw usage(`--namespace: a grant has at most ${GRANTED_NAMESPACES_MAX} namespaces`);
+  if (entries.length > GRANTED_NAMESPACES_MAX) throw usageError(`--namespace: a grant has at most ${GRANTED_NAMESPACES_MAX} namespaces`);
   if (options.snapshot !== undefined && (options.snapshot === "" || entries.length > 1 || entries[0]?.includes("@")))
     throw new UsageError("--snapshot takes a name, and needs exactly one namespace; with several, give --namespace NAME@SNAPSHOT");
   const seen = new Set<string>();
   return entries.map((entry) => {
     const { name = "", snapshot = options.snapshot ?? "", access } = ENTRY.exec(entry)?.groups ?? {};
-    if (!NAMESPACE_NAME_PATTERN.test(name)) throw usage(`--namespace ${entry}: expected NAME, NAME:ro, NAME:rw or NAME@SNAPSHOT`);
-    if (seen.has(name)) throw usage(`--namespace ${entry}: namespace ${name} is named twice; name it once`);
+    if (!NAMESPACE_NAME_PATTERN.test(name)) throw usageError(`--namespace ${entry}: expected NAME, NAME:ro, NAME:rw or NAME@SNAPSHOT`);
+    if (seen.has(name)) throw usageError(`--namespace ${entry}: namespace ${name} is named twice; name it once`);
     seen.add(name);
     const isReadOnly = options.readOnly === true || snapshot !== "";
     if (isReadOnly && access === "rw")
-      throw usage(`--namespace ${entry}: ${snapshot === "" ? "contradicts --read-only" : "a snapshot is read-only"}; leave out :rw`);
+      throw usageError(`--namespace ${entry}: ${snapshot === "" ? "contradicts --read-only" : "a snapshot is read-only"}; leave out :rw`);
     return { name, isWritable: !isReadOnly && access !== "ro", snapshot };
   });
 }
@@ -46,11 +42,11 @@ export function formatNamespaces(namespaces: readonly WantedNamespace[]): string
 export function lifetimeMsOf(text: string): number {
   const ms = parseDuration(text, null);
   if (ms !== null && ms >= SECOND_MS && ms <= LIFETIME_MAX_DAYS * DAY_MS) return ms;
-  throw usage(`--expires ${text}: expected a time with a unit, from 1s to ${LIFETIME_MAX_DAYS}d, such as 48h`);
+  throw usageError(`--expires ${text}: expected a time with a unit, from 1s to ${LIFETIME_MAX_DAYS}d, such as 48h`);
 }
 
 /** @throws CommandError */
 export function checkLabel(label: string | undefined): void {
   if (label === undefined || LABEL_PATTERN.test(label)) return;
-  throw usage(`--label ${label}: use 1 to 128 letters, digits and any of . _ : @ = + -`);
+  throw usageError(`--label ${label}: use 1 to 128 letters, digits and any of . _ : @ = + -`);
 }

@@ -14,6 +14,7 @@ import { printable, printablePath } from "#common/process/printable.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { say } from "../shared/output/say.ts";
 import type { Channel } from "../shared/places/place.ts";
 import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions, TrashTarget } from "./options.ts";
 import { withTrash } from "./target.ts";
@@ -42,7 +43,7 @@ async function list({ channel, top }: TrashTarget, sinceMs: number, options: Tra
   const command = { command: "trash-list", path: channel.relative(top), sinceMs, reportsHidden: true } as const;
   const response = await runJob(channel, command, trashListedSchema, options);
   const { entries: listed, hasHidden } = Array.isArray(response) ? { entries: response, hasHidden: undefined } : response;
-  if (hasHidden === true) note(`${top.path}: the trash also has ${HIDDEN}; their owners or root can list them`);
+  if (hasHidden === true) say(`${top.path}: the trash also has ${HIDDEN}; their owners or root can list them`);
   const entries = listed.map(({ path, type, bytes, uid, deletedMs, expiresMs }) => ({
     path: channel.absolute(path),
     type,
@@ -110,11 +111,7 @@ async function empty({ channel, top }: TrashTarget, options: TrashEmptyOptions):
   const json = JSON.stringify({ path: top.path, entries, bytes, failed: failures.length });
   process.stdout.write(`${options.json === true ? json : `${printable(top.path)}: ${deleted}${remaining}`}\n`);
   if (hasHidden === true || (others > 0 && options.json === true))
-    note(`${top.path}: other users' files remain in the trash; their owners can delete them, or root with --all-users`);
-}
-
-function note(message: string): void {
-  process.stderr.write(`kiseki: ${printable(message)}\n`);
+    say(`${top.path}: other users' files remain in the trash; their owners can delete them, or root with --all-users`);
 }
 
 function countedEntries(count: number): string {

@@ -2,6 +2,7 @@
  * umount.fuse.kiseki, the helper that umount(8) runs. umount(2) does not wait for a FUSE server, so a shutdown would stop the network
  * under the last flush. The helper flushes first, and leaves the unmount itself to umount(8), with its flags, permissions and messages.
  */
+
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { failureOf } from "#client/assembly/error-messages.ts";
@@ -14,6 +15,7 @@ import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mount8StatusOf, restorePath } from "../shared/mounts/mount8.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
+import { warn } from "../shared/output/say.ts";
 import { ChangesLost, FlushDenied, flushUntilStored, flushWithNode, STAYS_MOUNTED } from "./flush.ts";
 import { openFilesElsewhere, untilEnded } from "./mount-exit.ts";
 import { reportWhenSlow, unmount } from "./run.ts";
@@ -151,8 +153,4 @@ function isShuttingDown(): boolean {
   if (!existsSync("/run/systemd/system") || Bun.which("systemctl", { PATH: process.env.PATH ?? "" }) === null) return false;
   const { stdout } = Bun.spawnSync(["systemctl", "is-system-running"], { cwd: "/", env: process.env, timeout: SYSTEMCTL_TIMEOUT_MS });
   return stdout.toString().trim() === "stopping";
-}
-
-function warn(message: string): void {
-  process.stderr.write(`kiseki: warning: ${printable(message)}\n`);
 }

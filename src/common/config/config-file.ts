@@ -3,13 +3,14 @@
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { codeOf } from "#common/code-of.ts";
+import { messageOf } from "#common/message-of.ts";
 import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 import { ConfigError } from "./config-error.ts";
 import { configDirectories } from "./credentials-path.ts";
 import { GivenOptions, isCredentials, isList, isPassphrase, isPath } from "./mount-config.ts";
 import { type GivenOption, isMountOption, type MountOptionName, mountOptionsOfEnvironment } from "./mount-options.ts";
 import { expandHome, ownUserName } from "./syntax/accounts.ts";
-import { readTextFile, reasonOf } from "./syntax/text-file.ts";
+import { readTextFile } from "./syntax/text-file.ts";
 
 /** Every key with a long comment needs 10 KiB. */
 const FILE_MAX_BYTES = 64 * 1024;
@@ -39,7 +40,7 @@ function parseToml(path: string, text: string): object {
   } catch (error) {
     const line = firstBadLine(text);
     const key = /^\s*([\w-]+)\s*=\s*[^\s"'[]/.exec(text.split("\n")[line - 1] ?? "")?.[1];
-    const reason = reasonOf(error).replace(/^TOML Parse error: /, "");
+    const reason = messageOf(error).replace(/^TOML Parse error: /, "");
     const isUnquoted = key !== undefined && !reason.startsWith("Cannot redefine");
     throw new ConfigError(`${path}: line ${line}: ${isUnquoted ? `${key}: put the value in quotes, as in ${key} = "..."` : reason}`);
   }
@@ -88,7 +89,7 @@ function entriesIn(path: string): [key: string, value: unknown][] {
     text = readTextFile(path);
   } catch (error) {
     const isDenied = codeOf(error) === "EACCES";
-    throw new ConfigError(isDenied ? `${path}: permission denied; run: chmod 644 ${path}` : reasonOf(error), { cause: error });
+    throw new ConfigError(isDenied ? `${path}: permission denied; run: chmod 644 ${path}` : messageOf(error), { cause: error });
   }
   return Object.entries(parseToml(path, text));
 }

@@ -1,7 +1,8 @@
 /** A file that is reloaded when an operator changes it. An invalid version never replaces the last good one. */
+
 import { lstatSync, statSync } from "node:fs";
+import { messageOf } from "#common/message-of.ts";
 import { readChecked } from "./checked-file.ts";
-import { reasonOf } from "./syntax/text-file.ts";
 
 /** This size limit is far more than any policy or list of limits. */
 export const RELOADED_FILE_MAX_BYTES = 16 * 1024 * 1024;
@@ -54,7 +55,7 @@ export class ReloadedFile<T> {
       // A system error, such as EMFILE, can be transient, so retry even if the file is unchanged.
       if (error instanceof Error && "code" in error) this.#stamp = null;
       const before = this.failure;
-      this.failure = reasonOf(error);
+      this.failure = messageOf(error);
       return this.failure !== before;
     }
   }

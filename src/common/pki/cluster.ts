@@ -12,12 +12,14 @@
  *
  * `kiseki tenant create` needs only this directory, not a running node.
  */
+
 import { closeSync, existsSync, fsyncSync, mkdirSync, readdirSync, renameSync, rmSync, statSync, writeSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import { codeOf } from "#common/code-of.ts";
-import { parseJson, readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson, readTextFile } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
@@ -228,7 +230,7 @@ function readTenant(path: string): TenantRecord {
     return parseJson(Buffer.from(read(path)), tenantRecordSchema);
   } catch (error) {
     if (error instanceof PkiError) throw error;
-    throw new PkiError(`${path}: not a tenant's record (${reasonOf(error)})`, { cause: error });
+    throw new PkiError(`${path}: not a tenant's record (${messageOf(error)})`, { cause: error });
   }
 }
 

@@ -2,22 +2,14 @@
  * DIR/pki/revoked, a log of revocations (revocation-lines.ts). Commands and the node append to it, and a running node reads what they add.
  * A node refuses to start with a malformed line, and a running node reports it. Corrupt and lost lines return from revoked-copy.ts.
  */
-import {
-  appendFileSync,
-  closeSync,
-  fstatSync,
-  fsyncSync,
-  futimesSync,
-  openSync,
-  readFileSync,
-  readSync,
-  statSync,
-  writeSync,
-} from "node:fs";
+
+import { appendFileSync, fstatSync, fsyncSync, futimesSync, openSync, readFileSync, readSync, statSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "node:zlib";
+import { closing } from "#common/closing.ts";
 import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
-import { decodeText, reasonOf } from "#common/config/syntax/text-file.ts";
+import { decodeText } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
 import { openOwned } from "#common/process/owned-file.ts";
 import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
@@ -62,16 +54,12 @@ const FORMAT: FileFormat<Listed> = {
   parse: (bytes) => listedIn(decodeText(bytes)),
 };
 
-function descriptor(fd: number): { readonly fd: number } & Disposable {
-  return { fd, [Symbol.dispose]: () => closeSync(fd) };
-}
-
 /** Appends lines durably. It keeps the encoding that an editor has given the file. @throws Error, one line; the system's error */
 function append(directory: string, lines: Iterable<string>): void {
   const path = join(directory, REVOKED_FILE);
-  using file = descriptor(openOwned(path, "a"));
+  using file = closing(openOwned(path, "a"));
   // A descriptor that appends ignores positions.
-  using inPlace = descriptor(openOwned(path, "r+"));
+  using inPlace = closing(openOwned(path, "r+"));
   const first = Buffer.alloc(2);
   readSync(inPlace.fd, first, 0, first.length, 0);
   const isWide = decodeUtf16(first) !== null;
@@ -102,7 +90,7 @@ function append(directory: string, lines: Iterable<string>): void {
 
 /** Excludes other commands from a pki directory, and its node's rewriting of the revocations. @throws Error */
 export function lockPki(directory: string): Disposable {
-  const lock = descriptor(openSync(directory, "r"));
+  const lock = closing(openSync(directory, "r"));
   for (const deadline = performance.now() + LOCK_TIMEOUT_MS; !tryLock(lock.fd); Bun.sleepSync(LOCK_POLL_MS)) {
     if (performance.now() <= deadline) continue;
     lock[Symbol.dispose]();
@@ -154,7 +142,7 @@ function load<T>(directory: string, format: FileFormat<T>): T {
   try {
     return loadFile(path, format);
   } catch (error) {
-    throw new Error(`${path}: ${reasonOf(error)}`, { cause: error });
+    throw new Error(`${path}: ${messageOf(error)}`, { cause: error });
   }
 }
 
@@ -307,7 +295,7 @@ export class RevokedList {
       this.#unwritten.clear();
       this.#writeFailure = null;
     } catch (error) {
-      this.#writeFailure = reasonOf(error);
+      this.#writeFailure = messageOf(error);
       return;
     }
     if (this.#uncopied?.length === 0) return;
@@ -325,7 +313,7 @@ export class RevokedList {
 
   /** Deletes the superseded lines, unless the file has a problem or a command is appending to it. @throws the system's error */
   prune(): void {
-    using lock = descriptor(openSync(this.#directory, "r"));
+    using lock = closing(openSync(this.#directory, "r"));
     if (!tryLock(lock.fd)) return;
     this.refresh();
     if (this.problem !== null) return;

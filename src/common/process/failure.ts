@@ -16,6 +16,11 @@ export class CommandError extends Error {
   }
 }
 
+/** The error for a wrong option or argument. */
+export function usageError(message: string): CommandError {
+  return new CommandError(ExitStatus.usage, message);
+}
+
 /** An error's message and exit status. `stack` is set only for unexpected errors. */
 export interface Failure {
   readonly exitStatus: ExitStatus;

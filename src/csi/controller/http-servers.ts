@@ -1,7 +1,6 @@
 /** The controller's listeners. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { reasonOf } from "#common/config/syntax/text-file.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -89,6 +88,6 @@ function readPem<T>(path: string, expected: string, parse: (text: string) => T):
     text = readFileSync(path, "utf8").trim();
     return [text, parse(text)];
   } catch (cause) {
-    throw new CommandError(ExitStatus.failure, `${path}: ${text === null ? reasonOf(cause) : `expected ${expected} in PEM`}`, { cause });
+    throw new CommandError(ExitStatus.failure, `${path}: ${text === null ? messageOf(cause) : `expected ${expected} in PEM`}`, { cause });
   }
 }

@@ -10,7 +10,6 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { pushAll } from "#common/arrays.ts";
-import { reasonOf } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
@@ -161,7 +160,7 @@ export class KubernetesApi {
     try {
       return readFileSync(path, "utf8").trim();
     } catch (error) {
-      throw new CommandError(ExitStatus.failure, `${path}: ${reasonOf(error)}; mount the pod's service account token`, { cause: error });
+      throw new CommandError(ExitStatus.failure, `${path}: ${messageOf(error)}; mount the pod's service account token`, { cause: error });
     }
   }
 }

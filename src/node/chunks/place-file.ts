@@ -2,10 +2,12 @@
  * DIR/chunks.json: the object store that has a data directory's chunks, and how to reach it. Without the file, the chunks are in the
  * directory itself. `kiseki gc` and `kiseki serve --verify` rely on it, and it keeps a node from using the wrong store.
  */
+
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
 import { readChecked } from "#common/config/checked-file.ts";
-import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
 
 export const accessSchema = z.strictObject({
@@ -36,7 +38,7 @@ export function readPlace(path: string): StoredPlace | null {
     return parseJson(readChecked(path), placeSchema);
   } catch (error) {
     throw new Error(
-      `${path}: ${reasonOf(error)}; this file names the object store that holds the chunks; correct it, or restore it from a backup`,
+      `${path}: ${messageOf(error)}; this file names the object store that holds the chunks; correct it, or restore it from a backup`,
       {
         cause: error,
       },

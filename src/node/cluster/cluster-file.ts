@@ -1,9 +1,11 @@
 /** cluster.json: everything that a node needs to join a cluster. `kiseki cluster init` writes it. It contains keys, so it is private. */
+
 import { readFileSync, statSync } from "node:fs";
 import { z } from "zod";
 import { codeOf } from "#common/code-of.ts";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
-import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { isPrivateFile } from "#common/process/private-file.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { accessSchema } from "#node/chunks/place-file.ts";
@@ -56,7 +58,7 @@ export function readClusterFile(path: string): ClusterFile {
   try {
     return parseJson(bytes, clusterFileSchema);
   } catch (error) {
-    throw new Error(`${path}: not a valid cluster file for this version of kiseki (${reasonOf(error)})`, { cause: error });
+    throw new Error(`${path}: not a valid cluster file for this version of kiseki (${messageOf(error)})`, { cause: error });
   }
 }
 

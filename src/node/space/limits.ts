@@ -3,9 +3,11 @@
  * optional. A running node reloads the file when it is edited. If it is unreadable, the previous limits stay in force.
  * If there were none since the node started, every limit is 0: tenants can read and delete, but not add.
  */
+
 import { z } from "zod";
 import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
-import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { COUNTED } from "#common/protocol/messages/space.ts";
 import { impliedScope, QUOTA_SCOPES } from "#common/protocol/model/volumes.ts";
@@ -39,7 +41,7 @@ export function readLimits(path: string): Record<string, TenantLimits> {
   try {
     return { ...loadFile(path, FORMAT) };
   } catch (error) {
-    throw new Error(`${path}: ${reasonOf(error)}; correct the file, or delete it to remove all limits`, { cause: error });
+    throw new Error(`${path}: ${messageOf(error)}; correct the file, or delete it to remove all limits`, { cause: error });
   }
 }
 

@@ -2,9 +2,11 @@
  * The scopes of namespaces' quotas, in DIR/quota-scopes.json: { "<tenant>": { "<original name>": "all" | "live" } }. They are not in
  * limits.json, because an earlier release refuses an unknown field there, and then accepts no data. It ignores this file.
  */
+
 import { z } from "zod";
 import { type FileFormat, loadFile } from "#common/config/reloaded-file.ts";
-import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { impliedScope, QUOTA_SCOPES, type QuotaScope } from "#common/protocol/model/volumes.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
 
@@ -29,7 +31,7 @@ function readScopes(path: string): Scopes {
   try {
     return loadFile(path, SCOPES_FORMAT);
   } catch (error) {
-    throw new Error(`${path}: ${reasonOf(error)}; correct or delete the file`, { cause: error });
+    throw new Error(`${path}: ${messageOf(error)}; correct or delete the file`, { cause: error });
   }
 }
 

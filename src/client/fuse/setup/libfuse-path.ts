@@ -25,7 +25,7 @@ async function load(): Promise<Libfuse> {
     try {
       return new Libfuse(name);
     } catch (cause) {
-      failures.push(`${name}: ${reason(cause)}`);
+      failures.push(`${name}: ${messageOf(cause)}`);
     }
   }
   const embedded = await embeddedLibrary();
@@ -33,7 +33,7 @@ async function load(): Promise<Libfuse> {
     try {
       return libfuseFromBytes(embedded);
     } catch (cause) {
-      failures.push(`embedded copy: ${reason(cause)}`);
+      failures.push(`embedded copy: ${messageOf(cause)}`);
     }
   }
   throw new MountError("library", `libfuse3 can't be loaded (install the package libfuse3-3 or fuse3): ${failures.join("; ")}`);
@@ -60,8 +60,4 @@ async function embeddedLibrary(): Promise<Uint8Array | null> {
   } catch {
     return null;
   }
-}
-
-function reason(cause: unknown): string {
-  return messageOf(cause);
 }

@@ -1,9 +1,10 @@
 /** The controller's access to its tenant. Each operation has a session of its own, so an outage or a new Secret needs no recovery. */
+
 import { readFile } from "node:fs/promises";
 import { listVerified } from "#client/admin/namespace-table.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { type Credentials, CredentialsError, openCredentialsText } from "#client/crypto/credentials.ts";
-import { reasonOf } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { type Address, formatAddress } from "#common/protocol/address.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -50,7 +51,7 @@ export class Tenant {
   async #open(): Promise<Credentials> {
     const path = this.#credentialsPath;
     const refuse = (reason: string): Promise<never> => Promise.reject(new CredentialsError(`${path}: ${reason}`));
-    const bytes = await readFile(path).catch((error: unknown) => refuse(`${reasonOf(error)}; mount the Secret with the issuer's file`));
+    const bytes = await readFile(path).catch((error: unknown) => refuse(`${messageOf(error)}; mount the Secret with the issuer's file`));
     const credentials = await openCredentialsText(path, bytes, () => refuse("it has a passphrase; create the issuer's file without one"));
     if (issuerOfCertificate(credentials.cert) !== null) return credentials;
     credentials.kek.fill(0);

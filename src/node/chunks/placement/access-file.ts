@@ -1,8 +1,10 @@
 /** DIR/stores.json: how the stores of placed tenants are reached. It may change, and never decides where chunks are: record.ts does. */
+
 import { existsSync } from "node:fs";
 import { z } from "zod";
 import { readChecked } from "#common/config/checked-file.ts";
-import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
 import { accessSchema, type StoredAccess } from "../place-file.ts";
 
@@ -15,7 +17,7 @@ export function readAccess(path: string): Map<string, StoredAccess> {
     return new Map(Object.entries(parseJson(readChecked(path), fileSchema)));
   } catch (error) {
     throw new Error(
-      `${path}: ${reasonOf(error)}; correct it, or remove it and run kiseki tenant place again for each tenant that was placed`,
+      `${path}: ${messageOf(error)}; correct it, or remove it and run kiseki tenant place again for each tenant that was placed`,
       { cause: error },
     );
   }

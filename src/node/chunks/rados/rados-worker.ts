@@ -173,7 +173,7 @@ function open(place: RadosPlace): void {
     poolOf("");
     say({ kind: "opened", error: null });
   } catch (error) {
-    say({ kind: "opened", error: textOf(error) });
+    say({ kind: "opened", error: messageOf(error) });
   }
 }
 
@@ -188,10 +188,6 @@ function stop(): void {
   say({ kind: "stopped" });
 }
 
-function textOf(error: unknown): string {
-  return messageOf(error);
-}
-
 self.onmessage = ({ data }: MessageEvent<ToRadosWorker>): void => {
   switch (data.kind) {
     case "open":
@@ -201,7 +197,7 @@ self.onmessage = ({ data }: MessageEvent<ToRadosWorker>): void => {
       const { job, namespace, work } = data;
       perform(namespace, work).then(
         (result) => say({ kind: "done", job, result }),
-        (error: unknown) => say({ kind: "failed", job, error: textOf(error), errno: error instanceof RadosError ? error.errno : null }),
+        (error: unknown) => say({ kind: "failed", job, error: messageOf(error), errno: error instanceof RadosError ? error.errno : null }),
       );
       break;
     }

@@ -5,9 +5,10 @@
  * If the file is unreadable or invalid, the last good version stays in force. If there was none since the node started, sessions get the
  * strictest policy, because caching against the operator's will is worse than reading slowly.
  */
+
 import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
-import { reasonOf } from "#common/config/syntax/text-file.ts";
 import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import { type CeilingKey, type EffectivePolicy, STRICTEST_POLICY } from "#common/protocol/model/policy.ts";
 import { EMPTY_DOCUMENT, type PolicyDocument, parsePolicyDocument, policyOfSession, unsetKeys } from "./policy-document.ts";
 
@@ -66,6 +67,6 @@ export function readPolicyDocument(path: string): PolicyDocument {
   try {
     return loadFile(path, FORMAT);
   } catch (error) {
-    throw new Error(`${path}: ${reasonOf(error)}; correct the file, or delete it to remove all policies`, { cause: error });
+    throw new Error(`${path}: ${messageOf(error)}; correct the file, or delete it to remove all policies`, { cause: error });
   }
 }
