@@ -13,10 +13,11 @@
  * `kiseki tenant create` needs only this directory, not a running node.
  */
 
-import { closeSync, existsSync, fsyncSync, mkdirSync, readdirSync, renameSync, rmSync, statSync, writeSync } from "node:fs";
+import { existsSync, fsyncSync, mkdirSync, readdirSync, renameSync, rmSync, statSync, writeSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
+import { closing } from "#common/closing.ts";
 import { codeOf } from "#common/code-of.ts";
 import { parseJson, readTextFile } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
@@ -69,13 +70,9 @@ export class PkiError extends Error {
 
 /** Creates a file, and syncs it and its directory. */
 function writeNew(path: string, text: string): void {
-  const fd = openOwned(path, "wx");
-  try {
-    writeSync(fd, text);
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
+  using file = closing(openOwned(path, "wx"));
+  writeSync(file.fd, text);
+  fsyncSync(file.fd);
   syncPath(dirname(path));
 }
 

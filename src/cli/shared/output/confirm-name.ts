@@ -1,5 +1,7 @@
 /** Confirms a destructive command: the user must type the object's name on the terminal. */
-import { closeSync, openSync, readSync, writeSync } from "node:fs";
+
+import { openSync, readSync, writeSync } from "node:fs";
+import { closing } from "#common/closing.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 const LINE_MAX_BYTES = 1_024;
@@ -19,13 +21,10 @@ export function confirmName(name: string, { warning, noTerminal, refusal }: Word
   } catch (cause) {
     throw new CommandError(ExitStatus.usage, noTerminal, { cause });
   }
-  try {
-    writeSync(terminal, warning);
-    const typed = Buffer.alloc(LINE_MAX_BYTES);
-    const length = readSync(terminal, typed, 0, typed.length, null);
-    if (typed.toString("utf8", 0, length).trim() === name) return;
-  } finally {
-    closeSync(terminal);
-  }
+  using _terminal = closing(terminal);
+  writeSync(terminal, warning);
+  const typed = Buffer.alloc(LINE_MAX_BYTES);
+  const length = readSync(terminal, typed, 0, typed.length, null);
+  if (typed.toString("utf8", 0, length).trim() === name) return;
   throw new CommandError(ExitStatus.failure, refusal);
 }
