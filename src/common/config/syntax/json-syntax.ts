@@ -1,5 +1,6 @@
 /** Locates the syntax error in a text that JSON.parse has rejected. */
 import { type ParseError, parse, printParseErrorCode } from "jsonc-parser";
+import { orDefault } from "#common/or-default.ts";
 
 const CAUSES: Partial<Record<ReturnType<typeof printParseErrorCode>, string>> = {
   PropertyNameExpected: "expected a field name in double quotes",
@@ -11,7 +12,7 @@ const CAUSES: Partial<Record<ReturnType<typeof printParseErrorCode>, string>> = 
 /** Describes a syntax error, such as "line 3: trailing comma". Quotes nothing of the text. */
 export function jsonSyntaxError(text: string): string {
   const errors: ParseError[] = [];
-  parse(text, errors, { disallowComments: true });
+  if (orDefault(false, () => void parse(text, errors, { disallowComments: true })) === false) return "it is nested too deeply";
   const [before, rest] = [text.slice(0, errors[0]?.offset), text.slice(errors[0]?.offset)];
   const after = (start: string, cause: string): string => `line ${start.split("\n").length}: ${cause}`;
   if (rest === "") return text.trim() === "" ? "the file is empty" : after(text.trimEnd(), "the file ends early");

@@ -35,3 +35,7 @@ test.each([
   const schema = z.record(z.string(), z.object({ n: z.number() }));
   expect(() => parseJson(Buffer.from(text), schema)).toThrow(new Error(message));
 });
+
+test("nesting that exhausts the parser's stack is named", () => {
+  expect(() => parseJson(Buffer.from("[".repeat(200_000)), z.unknown())).toThrow(new Error("not JSON: it is nested too deeply"));
+});

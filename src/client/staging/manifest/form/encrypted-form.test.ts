@@ -136,7 +136,7 @@ test("both forms read alike, and only the unencrypted one has plaintext in its f
 
 test("a manifest opens only with its pool's key, which also hides its dataset's id", () => {
   expect(() => readAll(create(KEY), newPoolKey())).toThrow("a row of the table meta is corrupt");
-  expect(() => readAll(create(KEY), undefined)).toThrow("not a manifest of version 5");
+  expect(() => readAll(create(KEY), undefined)).toThrow("stage it again");
   expect(() => readAll(create(undefined), KEY)).toThrow("no such table: salt");
   expect(new Set([KEY, newPoolKey(), undefined].map((key) => datasetId(NAME, key))).size).toBe(3);
 });
