@@ -123,7 +123,9 @@ async function observeNode(): Promise<void> {
   await json("backup", "--data-dir data --to backup");
   await json("restore --list", "--from backup");
   await json("restore --check", "--from backup");
-  await json("restore", `--from backup --data-dir restored --revocations-from data${has("restore --ca") ? " --ca data" : ""}`);
+  // The backups of 0.10.0 have the CA's key, and that release refuses --ca here.
+  const ca = [...new Bun.Glob("backup/points/*/pki/ca.key").scanSync()].length > 0 ? "" : " --ca data";
+  await json("restore", `--from backup --data-dir restored --revocations-from data${ca}`);
   if (has("serve --http")) await routes("node-page", NODE_PAGE_PORT, PAGE_ROUTES);
   if (existsSync("data/control.sock")) await routes("node-control", "data/control.sock", NODE_ROUTES);
 }

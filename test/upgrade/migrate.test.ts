@@ -2,13 +2,13 @@
 
 import { Database } from "bun:sqlite";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
-import { chmodSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, watch, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { chmodSync, readdirSync, readFileSync, rmSync, statSync, symlinkSync, utimesSync, watch, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { Fixture } from "../fixtures/fixture.ts";
 import { toggleEncryption } from "../fixtures/large-chunks.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
-import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { allowWarnings, cleanEnvironment, cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { openBehindSums } from "../support/node/corrupt-shard.ts";
 
 setDefaultTimeout(900_000);
@@ -38,6 +38,7 @@ function chunkBytes(dataDir: string): number {
 }
 
 test("only kiseki serve upgrades a format 1 directory", async () => {
+  allowWarnings("the tenant has data format 1");
   const fixture = await Fixture.unpack("c722b16");
   const dataDir = fixture.path("data");
   for (const command of [["serve", "--verify"], ["gc"], ["backup", "--to", fixture.path("to")]]) {
@@ -85,7 +86,9 @@ test("commands print how to migrate an unmigrated tenant, and nothing deletes it
   expect(chunksOf(dataDir, "vault")).toEqual(chunks);
 
   await node.restart();
-  const env = { PATH: `${dirname(KISEKI)}:${process.env.PATH}` };
+  const bin = tempDirectory("bin-");
+  symlinkSync(KISEKI, join(bin, "kiseki"));
+  const env = { PATH: `${bin}:${process.env.PATH}` };
   const terminal = await runOk("script", ["-qec", command, "/dev/null"], { env });
   expect(terminal).toMatch(/\[#+\] 5 of 5 inodes.*tenant vault migrated: 1 namespace, 5 inodes, 1 chunk /s);
   expect(await runOk("bash", ["-c", command], { env })).toBe("kiseki: tenant vault has the current data format; nothing to migrate\n");
