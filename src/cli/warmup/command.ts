@@ -5,7 +5,7 @@ export function registerWarmup(program: Command): void {
   program
     .command("warmup")
     .description(
-      "Fetch files or directories of a running mount into its disk cache, where they stay until kiseki stage --release. Other mounts' changes stay visible. On another user's mount, they are read into the cache and not pinned.",
+      "Fetch files or directories into the disk cache of a mount. They stay there until kiseki stage --release, and other mounts' changes stay visible. On another user's mount, they are read into the cache and not pinned.",
     )
     .argument("<path...>", "files or directories in a mount, or kiseki:// locations that one of your mounts shows")
     .option("--json", "print one JSON object per path")

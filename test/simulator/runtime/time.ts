@@ -78,6 +78,9 @@ export function installTime(): void {
       setTimeout(resolve, ms, value);
     });
   require("node:timers/promises").setImmediate = () => sleep(TURN_MS);
+  // The real one uses a thread, so it would end outside of every simulated process.
+  const zlib = require("node:zlib");
+  zlib.gzip = (data: string, done: (error: null, bytes: Buffer) => void) => void setTimeout(done, TURN_MS, null, zlib.gzipSync(data));
   AbortSignal.timeout = (ms) => {
     const controller = new AbortController();
     setTimeout(() => controller.abort(new DOMException("The operation timed out.", "TimeoutError")), ms);
