@@ -35,7 +35,8 @@ const BUGS: Record<string, () => void> = {
       return addKey.call(this, tenant, epoch, wrapped);
     };
     KeyChanges.prototype.add = async function (record, key) {
-      await record.announce([...record.inForce, key]);
+      // This records a list without putting it in force.
+      await record.withdrawTo([...record.inForce, key]);
       await add.call(this, record, key);
     };
   },
