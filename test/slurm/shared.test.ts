@@ -104,7 +104,7 @@ test("[KEPT-11] root follows no name and no link of a job on the host, and uses 
   );
   expect(await job.staging()).toBe("kept");
   for (const comment of [
-    "kiseki:/run/host/secret,--log-file=/run/host/log kiseki-snapshot:v1",
+    "kiseki:/run/host/secret,--log-file,/run/host/log kiseki-snapshot:v1",
     "kiseki:/small kiseki-snapshot:../../run/host/new kiseki-namespace:/run/host",
   ]) {
     expect(await job.call("prolog.sh", comment)).toMatchObject({

@@ -50,7 +50,8 @@ async function configure(...settings: string[]): Promise<void> {
   await slurm.ok(`${INSTALL}\ncat >> ${CONF}`, [...CONNECTION.split(" "), ...settings, ""].join("\n"));
 }
 
-const checkpointOf = (job: string): Promise<string> => slurm.ok(`cat /mnt/observer/checkpoint-${job}`);
+// A missing checkpoint is a value, so that a failure also shows the output of its job.
+const checkpointOf = (job: string): Promise<string> => slurm.ok(`cat /mnt/observer/checkpoint-${job} 2>&1 || true`);
 const started = (job: string): Promise<void> => slurm.until(`test -e ~jobuser/started-${job}`);
 
 const byHand: SlurmCluster["byHand"] = (...args) => slurm.byHand(...args);

@@ -161,7 +161,7 @@ class Connection(http.client.HTTPConnection):
 sent = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); sent.bind(where + "/descriptors")
 for step in steps:
     connection = Connection("kiseki")
-    connection.request("POST", "/succession", json.dumps({"step": step, "pid": os.getpid(), "socket": where + "/descriptors", "ownsPool": True}))
+    connection.request("POST", "/succession", json.dumps({"step": step, "pid": os.getpid(), "socket": where + "/descriptors", "ownsPool": True, "accepts": ["encryption"]}))
     answer = connection.getresponse()
     print(step, answer.status, flush=True); answer.read()
 if end == "hang": time.sleep(600)
