@@ -78,7 +78,9 @@ test("[SPACE-8] a running mount continues; status, clients, policy, delete and n
   await using second = await TestNode.start({ dataDir: restored });
   const credentials = ["--data-addr", second.addr, "--credentials", await node.credentials("t")];
   expect((await kiseki(["namespace", "list", ...credentials])).stdout).toBe("default\nphotos\npictures\n");
-  for (const one of [mount, all, renamed, other, back]) await one.kill();
+  // The session of a killed mount of all namespaces would count as a user of each later one.
+  await all.unmount();
+  for (const one of [mount, renamed, other, back]) await one.kill();
 });
 
 test("[SPACE-8] taken and unknown names are refused; concurrent renames each apply once", async () => {

@@ -95,8 +95,12 @@ test("[KEY-2] a full disk changes nothing, an interrupted command resumes, and a
   await using cutOff = await mountWith(first, "u");
   declareFault();
   expect(await replaceKey("u", first, second, ...sealed, "--force")).toMatchObject(refused("keep both credentials files, and repeat"));
+  // The node closes the connections of a revoked certificate only within seconds.
+  await until(() => cutOff.log().includes('"state":"disconnected"'), "the mount to lose its connection");
   rmdirSync(obstacle);
-  expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("has a new key from epoch 2 on");
+  expect(await replaceKey("u", first, second, ...sealed)).toMatchObject({
+    stdout: expect.stringContaining("has a new key from epoch 2 on"),
+  });
   expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("nothing was changed");
   expect(await replaceKey("u", first, third)).toMatchObject(refused("key was replaced"));
   expect(existsSync(third)).toBeFalse();
