@@ -75,14 +75,18 @@ test("info shows small files, directories, links and staged files; a missing pat
   expect((await kiseki(["info", "/etc/passwd"])).stderr).toContain("not in a kiseki mount");
 });
 
-test("a file whose writes are still buffered when staging starts is staged", async () => {
+test("[STAGE-17] a file whose writes are still buffered when staging starts is staged, unless it is open for writing", async () => {
   await runOk("mkdir", [at("fresh")]);
   // In its own process: a child of this one would close the inherited descriptor, which flushes the file.
   const script = `import os, sys; os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), os.urandom(${MIB})); print(flush=True); input()`;
   await using writer = Bun.spawn(["python3", "-c", script, at("fresh/open")], { stdin: "pipe" });
   await writer.stdout.getReader().read();
+  await runOk("sh", ["-c", `head -c ${MIB} /dev/urandom > "$0"`, at("fresh/closed")]);
   expect((await kiseki(["stage", "--dataset", "/fresh", "--cache-dir", mount.cacheDir])).status).toBe(0);
-  expect(await responses(["info", at("fresh/open")])).toMatchObject([{ staged: "/fresh", diskBytes: MIB }]);
+  expect(await responses(["info", at("fresh/closed"), at("fresh/open")])).toMatchObject([
+    { staged: "/fresh", diskBytes: MIB },
+    { staged: null, diskBytes: MIB },
+  ]);
 });
 
 test("a pipe gets all of a long output, however late it is read", async () => {
