@@ -13,6 +13,8 @@ export function integer(name: string, otherwise: number): number {
 export const OPERATIONS = integer("KISEKI_TEST_OPS", 10_000);
 /** The random seed. It is fixed, so that a result depends only on the change under test. `scripts/test --long` sets a new one. */
 export const SEED = integer("KISEKI_TEST_SEED", 20_261_122);
+/** As many consecutive seeds as this variable asks for, from SEED on. */
+export const seedsOf = (variable: string): number[] => Array.from({ length: integer(variable, 1) }, (_, index) => SEED + index);
 /** How long the two-mount soak takes, in seconds. */
 export const SOAK_S = integer("KISEKI_TEST_SOAK_S", 15);
 /** The number of invalid responses sent to one mount. */

@@ -1,15 +1,21 @@
 /** The faults that strike while processes record their calls. */
 import { until } from "../../support/deadline.ts";
-import { runOk, type TestMount, type TestNode } from "../../support/harness.ts";
+import type { TestNode } from "../../support/harness.ts";
+import type { Account, JobMount } from "../../support/mount/kinds.ts";
 
 export const FAULTS = ["node-restart", "node-kill", "mount-replace", "mount-kill"] as const;
 export type Fault = (typeof FAULTS)[number];
 
 /** Resolves when the node or the mount has its next process. */
-export async function strike(fault: Fault, node: TestNode, mount: TestMount): Promise<void> {
+export async function strike(fault: Fault, node: TestNode, mount: JobMount): Promise<void> {
   if (fault.startsWith("node")) return await node.restart(fault === "node-kill" ? "SIGKILL" : "SIGTERM");
   const { pid } = mount;
   if (fault === "mount-kill") process.kill(pid, "SIGKILL");
-  else await runOk(node.binary, ["mount", "--replace", mount.path]);
-  await until(() => ![pid, mount.supervisorPid].includes(mount.pid), "the mount's next process");
+  else await mount.kiseki("mount", "--replace", mount.path);
+  await until(() => ![pid, undefined].includes(mount.pid), "the mount's next process");
+}
+
+/** Resolves when each mount has made a change that needs the node. */
+export async function untilRecovered(account: Account, mounts: readonly JobMount[]): Promise<void> {
+  await Promise.all(mounts.map(({ path }) => account.runOk("sh", "-ec", 'sync "$(mktemp -p "$0")"', path)));
 }

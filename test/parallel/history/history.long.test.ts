@@ -1,33 +1,36 @@
 /** The jobs of history.test.ts with the seed's choice of calls, delays and faults, and with queues of seconds. */
 import { afterEach, expect, test } from "bun:test";
-import { Chance, howToRepeat, SEED } from "../../random/settings.ts";
+import { Chance, howToRepeat } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
 import { FAULTS } from "./faults.ts";
-import { Site } from "./site.ts";
+import { SETTINGS, Site } from "./site.ts";
 
 const JOBS = 16;
-const chance = new Chance(SEED);
 
 afterEach(cleanUp);
 console.log(howToRepeat("--long history.long"));
 
-test("[SHARE-12] each append ends although the queue for the file takes seconds", async () => {
-  const site = await Site.start(6);
+test.each(SETTINGS)("[SHARE-12] each append ends although the queue for the file takes seconds: %j", async (setting) => {
+  const site = await Site.start(setting, 6);
   expect(await site.violations({ mix: "queue", calls: 2, ranksPerMount: 1, roundTripMs: 300 })).toEqual([]);
 });
 
-const jobs = Array.from({ length: JOBS }, (_, index) => ({
-  mix: (["all", "records", "log", "grid"] as const)[index % 4],
-  ...chance.pick([
-    { roundTripMs: 0, calls: 400 },
-    { roundTripMs: 4, calls: 100 },
-    { roundTripMs: 40, calls: 15 },
-  ]),
-  mounts: 2 + chance.below(3),
-  faults: Array.from({ length: chance.below(4) }, () => chance.pick(FAULTS)),
-}));
+const jobs = SETTINGS.flatMap((setting) => {
+  const chance = new Chance(setting.seed);
+  return Array.from({ length: JOBS }, (_, index) => ({
+    ...setting,
+    mix: (["all", "records", "log", "grid"] as const)[index % 4],
+    ...chance.pick([
+      { roundTripMs: 0, calls: 400 },
+      { roundTripMs: 4, calls: 100 },
+      { roundTripMs: 40, calls: 15 },
+    ]),
+    mounts: 2 + chance.below(3),
+    faults: Array.from({ length: chance.below(4) }, () => chance.pick(FAULTS)),
+  }));
+});
 
 test.each(jobs)("[SHARE-3, SHARE-10] job %# has one order: %j", async (job) => {
-  const site = await Site.start(job.mounts);
+  const site = await Site.start(job, job.mounts);
   expect(await site.violations(job)).toEqual([]);
 });

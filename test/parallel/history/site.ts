@@ -1,9 +1,10 @@
 /** A node, and mounts behind a slow network, on which ranks.py runs while faults strike. */
 import { join } from "node:path";
-import { Chance, SEED } from "../../random/settings.ts";
-import { Dialog, runOk, TestMount, TestNode } from "../../support/harness.ts";
+import { Chance, seedsOf } from "../../random/settings.ts";
+import { Dialog, TestNode } from "../../support/harness.ts";
+import { type Account, type JobMount, JobMounts, MOUNT_KINDS, type MountKind } from "../../support/mount/kinds.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
-import { type Fault, strike } from "./faults.ts";
+import { type Fault, strike, untilRecovered } from "./faults.ts";
 
 interface Job {
   /** One of MIXES in ranks.py. */
@@ -15,24 +16,35 @@ interface Job {
   readonly faults?: readonly Fault[];
 }
 
+interface Setting {
+  readonly kind: MountKind;
+  readonly seed: number;
+}
+
+/** Each test runs once in each of these. */
+export const SETTINGS: Setting[] = seedsOf("KISEKI_TEST_HISTORY_SEEDS").flatMap((seed) => MOUNT_KINDS.map((kind) => ({ kind, seed })));
+
 export class Site {
-  readonly chance = new Chance(SEED);
+  readonly chance: Chance;
+  readonly #account: Account;
   readonly #node: TestNode;
   readonly #relay: DelayRelay;
-  readonly #mounts: TestMount[] = [];
+  readonly #mounts: JobMount[] = [];
   #jobs = 0;
 
-  private constructor(node: TestNode, relay: DelayRelay) {
+  private constructor(node: TestNode, relay: DelayRelay, account: Account, seed: number) {
+    this.chance = new Chance(seed);
+    this.#account = account;
     this.#node = node;
     this.#relay = relay;
   }
 
-  static async start(mounts: number, args: string[] = []): Promise<Site> {
+  static async start({ kind, seed }: Setting, mounts: number, args: string[] = []): Promise<Site> {
     const node = await TestNode.start();
     const relay = await DelayRelay.open(node.addr);
-    const site = new Site(node, relay);
-    const distant = { addr: relay.addr, credentials: (tenant: string) => node.credentials(tenant) };
-    while (site.#mounts.length < mounts) site.#mounts.push(await TestMount.mount(distant, { args }));
+    const job = await JobMounts.prepare(kind, node);
+    const site = new Site(node, relay, job.account, seed);
+    while (site.#mounts.length < mounts) site.#mounts.push(await job.mount(relay.addr, args));
     return site;
   }
 
@@ -41,7 +53,9 @@ export class Site {
     const name = `${mix}-${++this.#jobs}`;
     const logStart = this.#node.log().length;
     const args = [this.chance.below(2 ** 31), mix, ranksPerMount, calls, ...this.#mounts.map(({ path }) => join(path, name))];
-    const ranks = new Dialog("python3", ["-B", join(import.meta.dir, "ranks.py"), ...args.map(String)]);
+    const script = join(await this.#account.readable(import.meta.dir), "ranks.py");
+    const [program, ...words] = [...this.#account.via, "python3", "-B", script, ...args.map(String)];
+    const ranks = new Dialog(program, words);
     const ask = async (line: string): Promise<string> => {
       ranks.say(line);
       return (await ranks.line()) ?? Promise.reject(new Error(await ranks.end()));
@@ -52,8 +66,7 @@ export class Site {
       await ask("progress");
       await ask(`disturb ${victims.map((mount) => this.#mounts.indexOf(mount)).join(" ")}`);
       await strike(fault, this.#node, victims[0]);
-      // Each of these needs the node.
-      await Promise.all(victims.map(({ path }) => runOk("sh", ["-ec", 'sync "$(mktemp -p "$0")"', path])));
+      await untilRecovered(this.#account, victims);
       for (const line of ["progress", "recovered", "progress"]) await ask(line);
     }
     const found: string[] = JSON.parse(await ask("check"));

@@ -31,8 +31,10 @@ export interface Request {
   readonly mount: number;
   readonly at: Place;
   readonly to?: Place;
-  /** A mode, or an mtime in seconds. No two calls of a round have the same, so a mode also identifies its inode. */
+  /** The number of a mode in callers.py, or an mtime in seconds. No two calls of a round have the same, so a mode also identifies its inode. */
   readonly value?: number;
+  /** For a listing: it reads this many bytes at a time, and pauses in between. Default: it reads as readdir(3) does. */
+  readonly bufferBytes?: number;
 }
 
 export interface Attributes {

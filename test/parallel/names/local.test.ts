@@ -2,7 +2,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { howToRepeat, SEED } from "../../random/settings.ts";
 import { IS_LONG } from "../../support/long.ts";
-import { cleanUp, tempDirectory } from "../../support/resources.ts";
+import { Account } from "../../support/mount/kinds.ts";
+import { cleanUp } from "../../support/resources.ts";
+import { Callers } from "./callers.ts";
 import { MOUNTS, PROFILES, type Profile } from "./profiles.ts";
 import { Rounds } from "./rounds.ts";
 
@@ -12,7 +14,8 @@ afterAll(cleanUp);
 console.log(howToRepeat("names/local"));
 
 test.each(Object.keys(PROFILES) as Profile[])("the calls of the profile %s have one order in a local directory", async (profile) => {
-  const rounds = new Rounds(Array(MOUNTS).fill(tempDirectory("names-")));
+  const account = new Account("user");
+  const rounds = new Rounds(await Callers.start(account), Array(MOUNTS).fill(account.home));
   for (let index = 0; index < ROUNDS; index++) await rounds.judge(await rounds.play(profile, SEED, index));
   expect(rounds.violations.join("\n\n")).toBe("");
   expect(rounds.counts).toMatchObject({ rounds: ROUNDS, undecided: 0 });

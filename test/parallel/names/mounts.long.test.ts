@@ -4,12 +4,12 @@ import { Chance, howToRepeat } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
 import { FAULTS } from "../history/faults.ts";
 import { PROFILES, type Profile } from "./profiles.ts";
-import { chosen, SEEDS } from "./settings.ts";
+import { chosen, SETTINGS } from "./settings.ts";
 import { type Job, violationsOf } from "./site.ts";
 
-function jobsOf(seed: number): Job[] {
+function jobsOf({ kind, seed }: Pick<Job, "kind" | "seed">): Job[] {
   const chance = new Chance(seed);
-  const job = (profile: Profile) => ({ profile, seed, hasTrash: chance.below(2) === 0, hasGrant: chance.below(2) === 0 });
+  const job = (profile: Profile) => ({ kind, seed, profile, hasTrash: chance.below(2) === 0 });
   const profiles = Object.keys(PROFILES) as Profile[];
   return [
     ...profiles.map((profile) => ({
@@ -26,6 +26,6 @@ function jobsOf(seed: number): Job[] {
 afterEach(cleanUp);
 console.log(howToRepeat("--long names/mounts.long"));
 
-test.each(chosen(SEEDS.flatMap(jobsOf)))("[SHARE-2, ATOMIC-1, CRASH-1, UPGRADE-1] directory calls have one order: %j", async (job) => {
+test.each(chosen(SETTINGS.flatMap(jobsOf)))("[SHARE-2, ATOMIC-1, CRASH-1, UPGRADE-1] directory calls have one order: %j", async (job) => {
   expect(await violationsOf(job)).toBe("");
 });

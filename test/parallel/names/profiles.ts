@@ -1,15 +1,17 @@
 /** The workloads. `uniform` makes any call on any name, and each other profile aims at one kind of race. */
 import type { Chance } from "../../random/settings.ts";
+import type { Lasting } from "./callers.ts";
 import { KINDS, type Kind, namesOf, type Place, RENAMES, type Request } from "./history.ts";
 
 export const MOUNTS = 3;
-const PROCESSES_PER_MOUNT = 3;
+/** As on a machine with four GPUs. A further process often breaks a cycle between two others, so some rounds have fewer. */
+const RANKS = 4;
 const WITH_VALUE: readonly Kind[] = ["create", "excl", "mknod", "mkdir", "chmod", "utimens"];
 const WITH_TARGET: readonly Kind[] = ["link", ...RENAMES];
 /** These can act on a descriptor itself. */
 const ON_DESCRIPTOR: readonly Kind[] = ["chmod", "utimens", "stat", "list"];
 const CREATES: readonly Kind[] = ["create", "excl", "mknod", "mkdir"];
-/** Modes and mtimes are counted separately, because there are only 512 modes. */
+/** Modes and mtimes are counted separately, because there are only 128 modes. */
 const FIRST_MTIME_S = 1_000;
 
 const times = <T>(count: number, make: (index: number) => T): T[] => Array.from({ length: count }, (_, index) => make(index));
@@ -25,6 +27,7 @@ export class Round {
   readonly processes: Request[][] = [];
   /** See History. */
   allowsOldPlaces = false;
+  lasting?: Lasting;
   /** Each mount may look these up beforehand, so that its kernel caches them, and looks at them afterwards. */
   readonly #paths: Set<string>;
   readonly #descriptorPercent: number;
@@ -89,7 +92,7 @@ function uniform(chance: Chance): Round {
     const kind = chance.pick(KINDS);
     return round.callAndLook(mount, kind, chance.pick(kind === "list" ? directories : paths), chance.pick(paths));
   };
-  return round.onEachMount(PROCESSES_PER_MOUNT, (mount) => times(6, () => call(mount)).flat());
+  return round.onEachMount(RANKS, (mount) => times(6, () => call(mount)).flat());
 }
 
 /** Changes that lock one or two of four directories, which stay in place, so that mounts wait for each other's locks. */
@@ -118,7 +121,7 @@ function mixed(chance: Chance): Round {
       chance.pick(files),
     );
   };
-  return round.onEachMount(2, (mount) => times(6, () => call(mount)).flat());
+  return round.onEachMount(chance.pick([2, RANKS]), (mount) => times(6, () => call(mount)).flat());
 }
 
 /** The calls of `rm -rf` on one tree, from each mount. */
@@ -133,7 +136,7 @@ function removers(chance: Chance): Round {
   ];
   // A remover that starts at another directory locks the root while the others lock a subdirectory, and the reverse.
   const orderOf = (shift: number): string[] => [...directories.slice(shift), ...directories.slice(0, shift)];
-  return round.onEachMount(1, (mount) => [
+  return round.onEachMount(chance.pick([1, 1, RANKS]), (mount) => [
     round.call(mount, "list", ""),
     ...orderOf(chance.below(2)).flatMap((each) => remove(mount, each)),
   ]);
@@ -144,7 +147,7 @@ function claims(chance: Chance): Round {
   const jobs = numbered("job", 12);
   const round = new Round(chance, ["in/", "out/", ...below(["in/"], jobs)]);
   const kind = chance.pick(["rename", "rename", "rename", "noreplace"] as const);
-  return round.onEachMount(1 + chance.below(2), (mount) => jobs.map((job) => round.call(mount, kind, `in/${job}`, `out/${job}`)));
+  return round.onEachMount(chance.pick([1, 2, RANKS]), (mount) => jobs.map((job) => round.call(mount, kind, `in/${job}`, `out/${job}`)));
 }
 
 /** Workers move directories through a queue, so each renames directories that another mount has moved. No process has those open. */
@@ -152,7 +155,7 @@ function movers(chance: Chance): Round {
   const jobs = numbered("job", 6);
   const round = new Round(chance, ["in/", "out/", "done/", ...jobs.map((job) => `in/${job}/`)]);
   const move = (mount: number, from: string, to: string): Request[] => jobs.map((job) => round.call(mount, "rename", from + job, to + job));
-  return round.onEachMount(1, (mount) => [...move(mount, "in/", "out/"), ...move(mount, "out/", "done/")]);
+  return round.onEachMount(chance.pick([1, 1, RANKS]), (mount) => [...move(mount, "in/", "out/"), ...move(mount, "out/", "done/")]);
 }
 
 /** One mount keeps a directory locked by setting its attributes, while the others create and remove names that it has cached. */
@@ -180,10 +183,52 @@ function deleters(chance: Chance): Round {
     (mount: number) => files.flatMap((path) => round.callAndLook(mount, "unlink", path)),
     (mount: number) => replaced.slice(1).flatMap((path) => round.callAndLook(mount, "rename", path, replaced[0])),
   ];
-  // A further process often breaks a cycle between two others, so half of the rounds have only two.
-  const count = chance.pick([2, 2, 3, 6]);
-  return round.onEachMount(2, (mount, process) => (process < count ? jobs[(process + Math.floor(process / MOUNTS)) % MOUNTS](mount) : []));
+  const count = chance.pick([2, 2, 2, 3, 6, RANKS * MOUNTS]);
+  return round.onEachMount(Math.max(2, Math.ceil(count / MOUNTS)), (mount, process) =>
+    process < count ? jobs[(process + Math.floor(process / MOUNTS)) % MOUNTS](mount) : [],
+  );
 }
 
-export const PROFILES = { uniform, mixed, removers, claims, movers, touchers, deleters };
+/** Each rank creates a step's directory, writes a shard there and renames it. Nobody else uses a rank's names. */
+function checkpoints(chance: Chance): Round {
+  const round = new Round(chance, ["run/"]);
+  const save = (mount: number, rank: number, step: string): Request[] => [
+    round.call(mount, "mkdir", step),
+    round.call(mount, "create", `${step}/${rank}.tmp`),
+    round.call(mount, "rename", `${step}/${rank}.tmp`, `${step}/${rank}.pt`),
+  ];
+  return round.onEachMount(RANKS, (mount, rank) => numbered("run/step", 2).flatMap((step) => save(mount, rank, step)));
+}
+
+/** Ranks write outputs of their own into a new directory, and keep looking for a file that one of them creates there. */
+function outputs(chance: Chance): Round {
+  const round = new Round(chance, ["run/"]);
+  const author = chance.below(RANKS * MOUNTS);
+  return round.onEachMount(RANKS, (mount, rank) => [
+    round.call(mount, rank === author ? "create" : "stat", "run/config"),
+    ...numbered(`run/${rank}-`, 3).flatMap((path) => [round.call(mount, "create", path), round.call(mount, "stat", "run/config")]),
+  ]);
+}
+
+/** Half of the ranks list a directory in many calls, while the others replace its files by renames, and add and remove further names. */
+function listers(chance: Chance): Round {
+  const names = numbered("f", 24);
+  const [files, sources] = [below(["d/"], names), below(["new/"], names)];
+  const round = new Round(chance, ["d/", "new/", ...files, ...sources]);
+  // A mount fetches pages of 1,024 entries, and the kernel asks it for about a hundred at a time.
+  round.lasting = { directory: "d", names, fillers: chance.pick([300, 1_100, 2_100]) };
+  const list = (mount: number): Request => ({ ...round.call(mount, "list", "d"), bufferBytes: chance.pick([1_024, 4_096, 32_768]) });
+  const change = (mount: number, own: string): Request[] =>
+    chance.pick([
+      () => [round.call(mount, "rename", chance.pick(sources), chance.pick(files))],
+      () => [round.call(mount, "excl", own), round.call(mount, "rename", own, chance.pick(files))],
+      () => [round.call(mount, "exchange", chance.pick(files), chance.pick(files))],
+      () => [round.call(mount, "excl", own), round.call(mount, "unlink", own)],
+    ])();
+  return round.onEachMount(RANKS, (mount, rank) =>
+    rank < (RANKS * MOUNTS) / 2 ? times(2, () => list(mount)) : times(4, () => change(mount, `d/${rank}.tmp`)).flat(),
+  );
+}
+
+export const PROFILES = { uniform, mixed, removers, claims, movers, touchers, deleters, checkpoints, outputs, listers };
 export type Profile = keyof typeof PROFILES;

@@ -2,15 +2,18 @@
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { Chance } from "../../random/settings.ts";
-import { Callers, type Outcome } from "./callers.ts";
-import { show } from "./history.ts";
+import type { Callers, Outcome } from "./callers.ts";
+import { type Call, show } from "./history.ts";
 import { checkOrder } from "./order.ts";
 import { MOUNTS, PROFILES, type Profile, type Round } from "./profiles.ts";
-import { durationMs, findStall } from "./stalls.ts";
+import { durationMs, findStall, followsChangeOfCachedName } from "./stalls.ts";
 
 /** The default of entry_timeout. */
 export const ENTRY_TIMEOUT_MS = 5_000;
-const CALL_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
+/** A call that waits for names to time out takes longer, even if they were cached early in its round. */
+const CALL_MAX_MS = 3_000;
+/** A mount that sees no pids may wait for the timeout of a cached name that has really changed (LIMITS.md). */
+const TIMED_OUT_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
 /** Longer than the 10 s after which the node cuts off a client, so that a report tells a stall from a hang. */
 const HANG_MS = 15_000;
 /** A fault may delay any call, but not for ever. */
@@ -27,10 +30,18 @@ interface Struck {
   readonly restarted?: number;
 }
 
+interface Mounts {
+  readonly hasTrash?: boolean;
+  /** Whether the mounts cannot see their callers' pids. */
+  readonly hidesPids?: boolean;
+}
+
 export interface Played {
   readonly title: string;
   readonly round: Round;
   readonly roots: readonly string[];
+  /** The mount that has created the tree. */
+  readonly creator: number;
   readonly outcome: Outcome;
 }
 
@@ -40,12 +51,15 @@ export class Rounds {
   readonly counts = { rounds: 0, calls: 0, slow: 0, undecided: 0 };
   /** No further round can be played. */
   hasHung = false;
-  readonly #callers = new Callers();
+  readonly #callers: Callers;
   readonly #paths: readonly string[];
   readonly #hasTrash: boolean;
+  readonly #hidesPids: boolean;
 
   /** `paths` has a directory for each mount. */
-  constructor(paths: readonly string[], hasTrash = false) {
+  constructor(callers: Callers, paths: readonly string[], { hasTrash = false, hidesPids = false }: Mounts = {}) {
+    this.#callers = callers;
+    this.#hidesPids = hidesPids;
     this.#paths = paths;
     this.#hasTrash = hasTrash;
   }
@@ -64,19 +78,25 @@ export class Rounds {
       calls,
     ]);
     const setUp = { mount: chance.below(MOUNTS), tree: round.tree, isFlushed: chance.below(2) === 0 };
-    const outcome = await this.#callers.run({ roots, setUp, processes, hangMs: isInFault ? HANG_IN_FAULT_MS : HANG_MS });
-    return { title, round, roots, outcome };
+    const { lasting } = round;
+    const outcome = await this.#callers.run({ roots, setUp, lasting, processes, hangMs: isInFault ? HANG_IN_FAULT_MS : HANG_MS });
+    return { title, round, roots, creator: setUp.mount, outcome };
   }
 
   /** Looks at the round's tree from each mount, and judges all its calls. `fault` has struck during `play`. */
-  async judge({ title, round, roots, outcome }: Played, fault?: Struck): Promise<void> {
+  async judge({ title, round, roots, creator, outcome }: Played, fault?: Struck): Promise<void> {
     const { disturbed = [], restarted } = fault ?? {};
     const note = (violation: string | null): void => void (violation !== null && this.violations.push(`${title}: ${violation}`));
-    note(findStall(outcome, fault === undefined ? CALL_MAX_MS : HANG_IN_FAULT_MS));
+    const limitOf = (call: Call): number =>
+      this.#hidesPids && followsChangeOfCachedName(call, { tree: round.tree, calls: outcome.calls }, creator)
+        ? TIMED_OUT_MAX_MS
+        : CALL_MAX_MS;
+    note(findStall(outcome, fault === undefined ? limitOf : () => HANG_IN_FAULT_MS));
     this.hasHung ||= !outcome.isComplete;
     if (this.hasHung) return;
-    const survey = await this.#callers.run({ roots, processes: roots.map((_, mount) => [round.survey(mount)]), hangMs: HANG_MS });
-    note(findStall(survey, CALL_MAX_MS));
+    const processes = roots.map((_, mount) => [round.survey(mount)]);
+    const survey = await this.#callers.run({ roots, lasting: round.lasting, processes, hangMs: HANG_MS });
+    note(findStall(survey, () => CALL_MAX_MS));
     this.hasHung = !survey.isComplete;
     if (this.hasHung) return;
     const startMs = outcome.calls[0].beginMs;

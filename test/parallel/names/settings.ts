@@ -1,8 +1,10 @@
 /** The variables that choose among the jobs of the suites for names. */
-import { integer, SEED } from "../../random/settings.ts";
+import { integer, seedsOf } from "../../random/settings.ts";
+import { MOUNT_KINDS } from "../../support/mount/kinds.ts";
 import { PROFILES, type Profile } from "./profiles.ts";
 
-export const SEEDS = Array.from({ length: integer("KISEKI_TEST_NAMES_SEEDS", 1) }, (_, index) => SEED + index);
+/** Each job runs once in each of these. */
+export const SETTINGS = seedsOf("KISEKI_TEST_NAMES_SEEDS").flatMap((seed) => MOUNT_KINDS.map((kind) => ({ kind, seed })));
 /** Whether a job plays its remaining rounds after a violation. */
 export const GOES_ON = integer("KISEKI_TEST_NAMES_KEEP_GOING", 0) > 0;
 

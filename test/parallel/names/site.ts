@@ -1,10 +1,11 @@
 /** A node or a cluster with three mounts, on which rounds are played while faults strike. */
 import { Chance } from "../../random/settings.ts";
 import { TestCluster } from "../../support/cluster/test-cluster.ts";
-import { runOk, TestMount, TestNode } from "../../support/harness.ts";
+import { TestNode } from "../../support/harness.ts";
+import { type Account, type JobMount, JobMounts, type MountKind } from "../../support/mount/kinds.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
-import { issueGrantFile } from "../../support/node/grants.ts";
-import { type Fault, strike } from "../history/faults.ts";
+import { type Fault, strike, untilRecovered } from "../history/faults.ts";
+import { Callers } from "./callers.ts";
 import { MOUNTS, type Profile } from "./profiles.ts";
 import { ENTRY_TIMEOUT_MS, type Played, Rounds } from "./rounds.ts";
 import { GOES_ON } from "./settings.ts";
@@ -12,11 +13,11 @@ import { SlowNotifier } from "./slow-notifier.ts";
 
 export interface Job {
   readonly profile: Profile;
+  readonly kind: MountKind;
   readonly seed: number;
   /** Before the first fault, and after each. */
   readonly rounds: number;
   readonly hasTrash?: boolean;
-  readonly hasGrant?: boolean;
   readonly notificationDelayMs?: number;
   /** Only without a failover, which needs a cluster. */
   readonly roundTripMs?: number;
@@ -26,33 +27,29 @@ export interface Job {
 /** A fault strikes this long after a round's start at most, which is usually among its calls. */
 const STRIKE_MAX_MS = 200;
 
-async function mountAll(server: TestNode | TestCluster, { hasTrash, hasGrant, roundTripMs }: Job): Promise<TestMount[]> {
-  const node = server instanceof TestCluster ? server.node("a") : server;
-  const own = await node.credentials("t");
-  const file = hasGrant ? (await issueGrantFile(node, own)).file : own;
+async function mountAll(job: JobMounts, server: TestNode | TestCluster, { hasTrash, roundTripMs }: Job): Promise<JobMount[]> {
   const relay = roundTripMs ? Object.assign(await DelayRelay.open(server.addr), { roundTripMs }) : null;
-  const source = { addr: (relay ?? server).addr, credentials: async () => file };
   const args = hasTrash ? ["-o", "trash_days=7"] : [];
-  return await Promise.all(Array.from({ length: MOUNTS }, () => TestMount.mount(source, { args })));
+  return await Promise.all(Array.from({ length: MOUNTS }, () => job.mount((relay ?? server).addr, args)));
 }
 
 class Site {
   readonly #job: Job;
   readonly #server: TestNode | TestCluster;
-  readonly #mounts: readonly TestMount[];
+  readonly #mounts: readonly JobMount[];
+  readonly #account: Account;
   readonly #rounds: Rounds;
   readonly #notifier: SlowNotifier | null;
   readonly #chance: Chance;
   #index = 0;
 
-  constructor(job: Job, server: TestNode | TestCluster, mounts: readonly TestMount[]) {
+  constructor(job: Job, server: TestNode | TestCluster, mounts: readonly JobMount[], callers: Callers) {
     this.#job = job;
     this.#server = server;
     this.#mounts = mounts;
-    this.#rounds = new Rounds(
-      mounts.map(({ path }) => path),
-      job.hasTrash,
-    );
+    this.#account = callers.account;
+    const paths = mounts.map(({ path }) => path);
+    this.#rounds = new Rounds(callers, paths, { hasTrash: job.hasTrash, hidesPids: job.kind === "sidecar" });
     this.#notifier = job.notificationDelayMs ? new SlowNotifier(job.notificationDelayMs) : null;
     this.#chance = new Chance(job.seed);
   }
@@ -64,7 +61,7 @@ class Site {
       await this.#playCalmly();
     }
     const { violations, counts } = this.#rounds;
-    console.log(`${this.#job.profile}, seed ${this.#job.seed}: ${JSON.stringify(counts)}`);
+    console.log(`${this.#job.kind}, ${this.#job.profile}, seed ${this.#job.seed}: ${JSON.stringify(counts)}`);
     if (this.#notifier?.hasDelayed === false && !this.#isOver) violations.push("no notification was delayed");
     if (counts.undecided > counts.rounds / 10) violations.push("the search for an order was given up too often");
     return violations;
@@ -108,8 +105,10 @@ class Site {
     const disturb = async (): Promise<void> => {
       await Bun.sleep(this.#chance.below(STRIKE_MAX_MS));
       await this.#strike(fault, this.#mounts[victims[0]]);
-      // Each of these needs the node.
-      await Promise.all(victims.map((victim) => runOk("sh", ["-ec", 'sync "$(mktemp -p "$0")"', this.#mounts[victim].path])));
+      await untilRecovered(
+        this.#account,
+        victims.map((victim) => this.#mounts[victim]),
+      );
       isRecovered = true;
     };
     const play = async (): Promise<void> => {
@@ -124,7 +123,7 @@ class Site {
     for (const round of played) await this.#rounds.judge(round, { disturbed, restarted });
   }
 
-  async #strike(fault: Fault | "failover", mount: TestMount): Promise<void> {
+  async #strike(fault: Fault | "failover", mount: JobMount): Promise<void> {
     const server = this.#server;
     const owner = server instanceof TestCluster ? server.node(await server.owner()) : server;
     if (fault === "failover") await owner.kill();
@@ -135,7 +134,8 @@ class Site {
 /** Runs a job on a new site. Resolves to its violations, as text. */
 export async function violationsOf(job: Job): Promise<string> {
   const server = job.faults?.includes("failover") ? await TestCluster.start() : await TestNode.start();
-  const mounts = await mountAll(server, job);
+  const jobMounts = await JobMounts.prepare(job.kind, server instanceof TestCluster ? server.node("a") : server);
+  const mounts = await mountAll(jobMounts, server, job);
   if (server instanceof TestCluster) await server.untilHealthy();
-  return (await new Site(job, server, mounts).violations()).join("\n\n");
+  return (await new Site(job, server, mounts, await Callers.start(jobMounts.account)).violations()).join("\n\n");
 }

@@ -3,7 +3,8 @@
 import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../../support/deadline.ts";
-import { cleanEnvironment, onCleanUp, type TestMount, tempDirectory } from "../../support/harness.ts";
+import { cleanEnvironment, onCleanUp, tempDirectory } from "../../support/harness.ts";
+import type { JobMount } from "../../support/mount/kinds.ts";
 
 /** Whether a thread is a Worker that nobody traces. Workers write the notifications, and the main thread writes the replies. */
 function isUntracedWorker(thread: string): boolean {
@@ -29,7 +30,7 @@ export class SlowNotifier {
   }
 
   /** A mount starts its notifiers on demand, so call this before each round. */
-  async attach(mount: TestMount): Promise<void> {
+  async attach(mount: JobMount): Promise<void> {
     const threads = readdirSync(`/proc/${mount.pid}/task`).filter(isUntracedWorker);
     if (threads.length === 0) return;
     const output = ["-qq", "-A", "-o", this.#trace, "-e", "signal=none"];

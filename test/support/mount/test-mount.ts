@@ -1,7 +1,7 @@
 // @needs build, root, FUSE
 /** A mount for tests: `kiseki mount --foreground` on a directory of its own. Touch its files only from child processes: see run.ts. */
 
-import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import { chownSync, existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import type { TestHost } from "../cluster/test-network.ts";
@@ -42,6 +42,10 @@ export interface TestMountOptions {
   binary?: string;
   /** The host that runs the mount. */
   host?: TestHost;
+  /** Builds the command line from kiseki's arguments, in place of `host` and `binary`. */
+  via?: (command: readonly string[]) => string[];
+  /** The user who owns the mountpoint, and the directory of the log and the cache. Default: root. */
+  owner?: number;
   /** Where to mount. Default: a new directory. */
   path?: string;
   /** Default: a new directory of this mount's own. */
@@ -72,6 +76,7 @@ export class TestMount implements AsyncDisposable {
     const directory = tempDirectory("mount-");
     const path = options.path ?? join(directory, "mnt");
     mkdirSync(path, { recursive: true });
+    if (options.owner !== undefined) for (const owned of [directory, path]) chownSync(owned, options.owner, options.owner);
     const logFile = join(directory, "mount.log");
     const terminal = join(directory, "mount.out");
     const out = openSync(terminal, "a");
@@ -79,7 +84,8 @@ export class TestMount implements AsyncDisposable {
     const cacheDir = options.cacheDir ?? join(directory, "cache");
     const files = ["--cache-dir", cacheDir, "--log-file", logFile];
     const args = ["--foreground", ...(isCurrent ? [...configuredMountOptions(), ...MORE_OPTIONS] : []), ...(options.args ?? [])];
-    const child = Bun.spawn([...(options.host?.via ?? []), options.binary ?? KISEKI, "mount", path, ...where, ...files, ...args], {
+    const command = ["mount", path, ...where, ...files, ...args];
+    const child = Bun.spawn(options.via?.(command) ?? [...(options.host?.via ?? []), options.binary ?? KISEKI, ...command], {
       env: cleanEnvironment(options.env),
       stdio: ["ignore", out, out],
     });
@@ -93,7 +99,11 @@ export class TestMount implements AsyncDisposable {
       }
       await Bun.sleep(MOUNT_POLL_MS);
     }
-    const { status, stderr } = await run("stat", ["-f", path], { timeoutMs: DEADLINE_MS });
+    // The kernel answers any other user's statfs by itself.
+    const asOwner =
+      options.owner === undefined ? [] : ["setpriv", `--reuid=${options.owner}`, `--regid=${options.owner}`, "--clear-groups"];
+    const [program, ...words] = [...asOwner, "stat", "-f", path];
+    const { status, stderr } = await run(program, words, { timeoutMs: DEADLINE_MS });
     if (status !== 0) {
       await mount.#end();
       throw new Error(`the mount does not respond: ${stderr}${mount.log()}`);
