@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { until } from "#test/support/deadline.ts";
-import { ANY_INO, LastEntries } from "./last-entries.ts";
+import { LastEntries } from "./last-entries.ts";
 
 test("an invalidation waits once for a runnable thread that has its entry, and not for a sleeping one", async () => {
   const [busy, asleep] = [Bun.spawn(["sh", "-c", "while :; do :; done"]), Bun.spawn(["sleep", "600"])];
@@ -16,8 +16,8 @@ test("an invalidation waits once for a runnable thread that has its entry, and n
     expect([...caching, entries.cachingIn(1), entries.cachingOf(7)].map((wait) => wait !== null)).toEqual([true, true, false, false]);
     await Promise.all(caching);
     expect(entries.cachingOf(8)).toBeNull();
-    entries.note(busy.pid, 2, "", ANY_INO);
-    expect(entries.cachingOf(9)).not.toBeNull();
+    entries.noteListing(busy.pid, 2, [9, 10]);
+    expect([8, 9].map((ino) => entries.cachingOf(ino) !== null)).toEqual([false, true]);
   } finally {
     for (const child of [busy, asleep]) child.kill();
   }

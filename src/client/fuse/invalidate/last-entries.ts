@@ -10,8 +10,6 @@ import { untilRun } from "#common/process/system/woken-thread.ts";
 export const WAKE_UP_MS = 500;
 /** A thread's entry is kept at least this long, for ../ops/rename-race.ts. That is far more than lies between a call's two lookups. */
 const REMEMBERED_MS = 5_000;
-/** In place of an inode number: a listing, which has any number of entries. */
-export const ANY_INO = 0;
 
 export interface LastEntry {
   readonly directory: number;
@@ -20,6 +18,8 @@ export interface LastEntry {
   readonly atMs: number;
   /** ../ops/rename-race.ts explains a placeholder. */
   readonly kind: "directory" | "placeholder" | "other";
+  /** The inodes of a listing, whose `name` is empty and whose `ino` is 0. */
+  readonly listed: readonly number[] | null;
   /** The thread's latest entry under another name, as long as this is its last one. */
   before: LastEntry | undefined;
   /** The thread has made another request since. */
@@ -41,7 +41,7 @@ export class LastEntries {
   }
 
   /** Records an entry that is about to be sent in a reply. */
-  note(pid: number, directory: number, name: Name, ino: number, kind: LastEntry["kind"] = "other"): void {
+  note(pid: number, directory: number, name: Name, ino: number, kind: LastEntry["kind"] = "other", listed: LastEntry["listed"] = null): void {
     if (!this.#isNeeded) return;
     const atMs = requestNowMs();
     if (atMs - this.#sweptAtMs > REMEMBERED_MS) {
@@ -51,7 +51,12 @@ export class LastEntries {
     }
     const before = this.beforeName(pid, directory, name);
     if (before !== undefined) before.before = undefined;
-    this.#byThread.set(pid, { directory, name, ino, atMs, kind, before, hasGoneOn: false, running: undefined });
+    this.#byThread.set(pid, { directory, name, ino, atMs, kind, listed, before, hasGoneOn: false, running: undefined });
+  }
+
+  /** Records a listing that is about to be sent with the attributes of these inodes. */
+  noteListing(pid: number, directory: number, inos: readonly number[]): void {
+    this.note(pid, directory, "", 0, "other", inos);
   }
 
   /** Records a reply that the name is absent. */
@@ -100,7 +105,7 @@ export class LastEntries {
 
   /** Resolves when the kernel has cached the entries that it was sent for this inode. null: it has done so already. */
   cachingOf(ino: number): Promise<unknown> | null {
-    return this.#caching((entry) => entry.ino === ino || entry.ino === ANY_INO);
+    return this.#caching((entry) => entry.ino === ino || entry.listed?.includes(ino) === true);
   }
 
   #caching(matches: (entry: LastEntry) => boolean): Promise<unknown> | null {

@@ -3,7 +3,6 @@ import { FileType } from "#client/fs/records/inode-record.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { fuse_dirent, fuse_direntplus, fuse_entry_out } from "#ffi/libfuse3/kernel.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
-import { ANY_INO } from "../invalidate/last-entries.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import { storeU64 } from "../wire/attributes.ts";
 import { endTimeout, putEntry, type ReplySettings } from "../wire/replies.ts";
@@ -23,6 +22,8 @@ export class DirectoryBuffer {
   readonly #pages: PageCache;
   /** The directories whose attributes are in the buffer. */
   readonly #subdirectories: number[] = [];
+  /** All inodes whose attributes are in the buffer. */
+  #inos: number[] = [];
   #directory = 0;
   #endingCount = 0;
   #capacity = 0;
@@ -42,6 +43,7 @@ export class DirectoryBuffer {
     this.#capacity = Math.min(size, BUFFER_BYTES);
     this.#used = 0;
     this.#subdirectories.length = 0;
+    this.#inos = [];
     this.#plus = plus;
   }
 
@@ -63,6 +65,7 @@ export class DirectoryBuffer {
       else {
         const isCached = isHeld && this.#names.given(this.#directory, name, ino);
         putEntry(words, start, attr, this.#settings, isCached);
+        this.#inos.push(ino);
         if ((attr.mode & FileType.MASK) === FileType.DIRECTORY) this.#subdirectories.push(ino);
         listedAfterMove(attr.movedFrom);
       }
@@ -82,7 +85,7 @@ export class DirectoryBuffer {
   /** Call it just before the reply to the thread `pid`. Disables dentry caching if any dentries were expired while the buffer was filled. */
   finish(pid: number): void {
     if (!this.#plus) return;
-    this.#names.lastEntries.note(pid, this.#directory, "", ANY_INO);
+    this.#names.lastEntries.noteListing(pid, this.#directory, this.#inos);
     for (const ino of this.#subdirectories) this.#names.lateAttributes?.given(ino, pid);
     if (this.#endingCount === this.#names.endingCount) return;
     for (let at = 0; at < this.#used;) {
