@@ -1,29 +1,16 @@
 /** The requests and bytes of common patterns. A request costs almost nothing on the loopback, so the benchmarks would hide a rise. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { MIB } from "#common/protocol/limits.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, TestNode } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
+import { type JobMount, JobMounts, MOUNT_KINDS } from "../support/mount/kinds.ts";
 import { DelayRelay } from "../support/node/delay-relay.ts";
 import { py } from "../support/posix/posix.ts";
-
-afterAll(cleanUp);
 
 const MOUNTS = 4;
 /** Timers and connections cause these requests. */
 const PERIODIC = "hello|ping|nodeTime|keyList|namespaceList|policy|credit|namespaceCredit";
-
-let relay: DelayRelay;
-let metricsPort: number;
-const mounts: TestMount[] = [];
-
-beforeAll(async () => {
-  metricsPort = await freePort();
-  const node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
-  relay = await DelayRelay.open(node.addr);
-  const relayed = { addr: relay.addr, credentials: (tenant: string) => node.credentials(tenant) };
-  while (mounts.length < MOUNTS) mounts.push(await TestMount.mount(relayed, { args: ["--cache-l2-max", "0"] }));
-});
 
 /** Each pattern has a directory of its own, which is `here` on the first mount and `there` on the second. */
 const PRELUDE = py`
@@ -53,6 +40,8 @@ const PRELUDE = py`
 
 interface Pattern {
   readonly prepare?: string;
+  /** A file in `here` that kiseki compact rewrites after `prepare`. */
+  readonly compacts?: string;
   readonly work: string;
   /** The limits on the node's requests, on the uploads and commits among them, and on the traffic. */
   readonly atMost: { requests?: number; uploads?: number; commits?: number; mib?: number };
@@ -117,7 +106,8 @@ const PATTERNS: Record<string, Pattern> = {
     atMost: { requests: 200, mib: 70 },
   },
   "reading 32 MiB of such rows that were flushed at each step, after kiseki compact": {
-    prepare: `interleave(f"{here}/fields", 32, 128); sh(f"${KISEKI} compact {here}/fields")`,
+    prepare: 'interleave(f"{here}/fields", 32, 128)',
+    compacts: "fields",
     work: 'assert get(f"{there}/fields") == content("fields", 32 << 20)',
     atMost: { requests: 30, mib: 35 },
   },
@@ -172,7 +162,7 @@ const PATTERNS: Record<string, Pattern> = {
   },
 };
 
-async function costsSoFar(): Promise<Required<Pattern["atMost"]>> {
+async function costsSoFar(metricsPort: number, relay: DelayRelay): Promise<Required<Pattern["atMost"]>> {
   const metrics = await scrape(metricsPort);
   const sumOf = (operations: string): number =>
     metrics
@@ -186,13 +176,31 @@ async function costsSoFar(): Promise<Required<Pattern["atMost"]>> {
   };
 }
 
-test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, { prepare = "", work, atMost }) => {
-  const directories = [tempDirectory("local-"), ...mounts.map(({ path }) => `${path}/${Bun.hash(work)}${prepare.length}`)];
-  const run = (code: string): Promise<string> =>
-    runOk("python3", ["-c", `${PRELUDE}\n${code}\nfor mount in MOUNTS: os.fsync(os.open(mount, os.O_RDONLY))`, ...directories]);
-  await run(`os.mkdir(here)\n${prepare}`);
-  const before = await costsSoFar();
-  await run(work);
-  const after = await costsSoFar();
-  for (const [cost, limit] of Object.entries(atMost)) expect(after[cost] - before[cost], cost).toBeWithin(Number.MIN_VALUE, limit);
+describe.each(MOUNT_KINDS)("on mounts of the kind %s", (kind) => {
+  let relay: DelayRelay;
+  let metricsPort: number;
+  let job: JobMounts;
+  const mounts: JobMount[] = [];
+
+  beforeAll(async () => {
+    metricsPort = await freePort();
+    const node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
+    relay = await DelayRelay.open(node.addr);
+    job = await JobMounts.prepare(kind, node);
+    while (mounts.length < MOUNTS) mounts.push(await job.mount(relay.addr, ["--cache-l2-max", "0"]));
+  });
+  afterAll(cleanUp);
+
+  test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, { prepare = "", compacts, work, atMost }) => {
+    const name = `${Bun.hash(work)}${prepare.length}`;
+    const directories = [job.account.home, ...mounts.map(({ path }) => path)].map((top) => `${top}/${name}`);
+    const run = (code: string): Promise<string> =>
+      job.account.runOk("python3", "-c", `${PRELUDE}\n${code}\nfor mount in MOUNTS: os.fsync(os.open(mount, os.O_RDONLY))`, ...directories);
+    await run(`os.mkdir(LOCAL); os.mkdir(here)\n${prepare}`);
+    if (compacts !== undefined) await mounts[0].kiseki("compact", `${mounts[0].path}/${name}/${compacts}`);
+    const before = await costsSoFar(metricsPort, relay);
+    await run(work);
+    const after = await costsSoFar(metricsPort, relay);
+    for (const [cost, limit] of Object.entries(atMost)) expect(after[cost] - before[cost], cost).toBeWithin(Number.MIN_VALUE, limit);
+  });
 });
