@@ -33,16 +33,15 @@ async function binariesFor(kernel: KernelName): Promise<{ kiseki: string; bun: s
   return { kiseki: join(REPO, "dist/aarch64/kiseki"), bun: join(REPO, "dist/aarch64/bun") };
 }
 
-/** Defines the test of one kernel. */
-export function testKernel(kernel: KernelName): void {
+/** Defines a test that runs these lines of bash in a guest. They call `run_tests`, and all their tests must pass. */
+export function testInGuest(title: string, kernel: KernelName, lines: readonly string[]): void {
   afterAll(cleanUp);
   test(
-    `the kernel suite passes on Linux ${kernel}`,
+    `${title} passes on Linux ${kernel}`,
     async () => {
       const [exchange, files] = [tempDirectory("exchange-"), tempDirectory("files-")];
       for (const [name, path] of Object.entries(await binariesFor(kernel))) copyFileSync(path, join(files, name));
-      const more = IS_LONG && KERNELS[kernel].architecture === "amd64" ? MORE_SUITES : [];
-      writeFileSync(join(exchange, "run.sh"), [PROLOGUE, SUITE, ...more].join("\n"));
+      writeFileSync(join(exchange, "run.sh"), [PROLOGUE, ...lines].join("\n"));
       const { status, output } = await boot(await buildGuest(kernel), {
         exchange,
         files,
@@ -57,4 +56,10 @@ export function testKernel(kernel: KernelName): void {
     },
     BUILD_TIMEOUT_MS + GUEST_TIMEOUT_MS,
   );
+}
+
+/** Defines the test of one kernel. */
+export function testKernel(kernel: KernelName): void {
+  const more = IS_LONG && KERNELS[kernel].architecture === "amd64" ? MORE_SUITES : [];
+  testInGuest("the kernel suite", kernel, [SUITE, ...more]);
 }

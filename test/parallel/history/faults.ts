@@ -1,7 +1,9 @@
 /** The faults that strike while processes record their calls. */
+
+import type { Account } from "../../support/account.ts";
 import { until } from "../../support/deadline.ts";
 import type { TestNode } from "../../support/harness.ts";
-import type { Account, JobMount } from "../../support/mount/kinds.ts";
+import type { JobMount } from "../../support/mount/kinds.ts";
 
 export const FAULTS = ["node-restart", "node-kill", "mount-replace", "mount-kill"] as const;
 export type Fault = (typeof FAULTS)[number];

@@ -1,8 +1,9 @@
 /** A node, and mounts behind a slow network, on which ranks.py runs while faults strike. */
 import { join } from "node:path";
 import { Chance, seedsOf } from "../../random/settings.ts";
+import type { Account } from "../../support/account.ts";
 import { Dialog, TestNode } from "../../support/harness.ts";
-import { type Account, type JobMount, JobMounts, MOUNT_KINDS, type MountKind } from "../../support/mount/kinds.ts";
+import { type JobMount, JobMounts, MOUNT_KINDS, type MountKind } from "../../support/mount/kinds.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
 import { type Fault, strike, untilRecovered } from "./faults.ts";
 

@@ -1,7 +1,7 @@
 // @needs root, python3
 /** The processes that make a round's calls. */
 import { join } from "node:path";
-import type { Account } from "../../support/mount/kinds.ts";
+import type { Account } from "../../support/account.ts";
 import { onCleanUp } from "../../support/resources.ts";
 import { cleanEnvironment } from "../../support/run.ts";
 import type { Call, Request } from "./history.ts";

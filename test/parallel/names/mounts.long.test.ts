@@ -3,22 +3,21 @@ import { afterEach, expect, test } from "bun:test";
 import { Chance, howToRepeat } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
 import { FAULTS } from "../history/faults.ts";
-import { PROFILES, type Profile } from "./profiles.ts";
+import { ALL_PROFILES, type Profile } from "./profiles.ts";
 import { chosen, SETTINGS } from "./settings.ts";
 import { type Job, violationsOf } from "./site.ts";
 
 function jobsOf({ kind, seed }: Pick<Job, "kind" | "seed">): Job[] {
   const chance = new Chance(seed);
   const job = (profile: Profile) => ({ kind, seed, profile, hasTrash: chance.below(2) === 0 });
-  const profiles = Object.keys(PROFILES) as Profile[];
   return [
-    ...profiles.map((profile) => ({
+    ...ALL_PROFILES.map((profile) => ({
       ...job(profile),
       rounds: 40,
       notificationDelayMs: chance.pick([1, 3, 10]),
       roundTripMs: chance.pick([0, 4]),
     })),
-    ...profiles.map((profile) => ({ ...job(profile), rounds: 3, notificationDelayMs: chance.pick([0, 3]), faults: FAULTS })),
+    ...ALL_PROFILES.map((profile) => ({ ...job(profile), rounds: 3, notificationDelayMs: chance.pick([0, 3]), faults: FAULTS })),
     ...(["uniform", "claims"] as const).map((profile) => ({ ...job(profile), rounds: 10, faults: ["failover"] as const })),
   ];
 }

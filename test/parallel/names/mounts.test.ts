@@ -2,6 +2,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { howToRepeat } from "../../random/settings.ts";
 import { cleanUp } from "../../support/harness.ts";
+import { ALL_PROFILES } from "./profiles.ts";
 import { chosen, SETTINGS } from "./settings.ts";
 import { type Job, violationsOf } from "./site.ts";
 
@@ -17,6 +18,7 @@ const JOBS: Omit<Job, "kind" | "seed">[] = [
   { profile: "checkpoints", rounds: 8 },
   { profile: "outputs", rounds: 6 },
   { profile: "listers", rounds: 3 },
+  { profile: "each", rounds: ALL_PROFILES.length },
 ];
 
 afterEach(cleanUp);

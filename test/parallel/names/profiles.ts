@@ -232,3 +232,4 @@ function listers(chance: Chance): Round {
 
 export const PROFILES = { uniform, mixed, removers, claims, movers, touchers, deleters, checkpoints, outputs, listers };
 export type Profile = keyof typeof PROFILES;
+export const ALL_PROFILES = Object.keys(PROFILES) as Profile[];

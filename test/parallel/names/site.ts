@@ -1,18 +1,20 @@
 /** A node or a cluster with three mounts, on which rounds are played while faults strike. */
 import { Chance } from "../../random/settings.ts";
+import type { Account } from "../../support/account.ts";
 import { TestCluster } from "../../support/cluster/test-cluster.ts";
 import { TestNode } from "../../support/harness.ts";
-import { type Account, type JobMount, JobMounts, type MountKind } from "../../support/mount/kinds.ts";
+import { type JobMount, JobMounts, type MountKind } from "../../support/mount/kinds.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
 import { type Fault, strike, untilRecovered } from "../history/faults.ts";
 import { Callers } from "./callers.ts";
-import { MOUNTS, type Profile } from "./profiles.ts";
+import { ALL_PROFILES, MOUNTS, type Profile } from "./profiles.ts";
 import { ENTRY_TIMEOUT_MS, type Played, Rounds } from "./rounds.ts";
 import { GOES_ON } from "./settings.ts";
 import { SlowNotifier } from "./slow-notifier.ts";
 
 export interface Job {
-  readonly profile: Profile;
+  /** With "each", the rounds go through all profiles in turn. */
+  readonly profile: Profile | "each";
   readonly kind: MountKind;
   readonly seed: number;
   /** Before the first fault, and after each. */
@@ -85,7 +87,9 @@ class Site {
   }
 
   #play(isInFault: boolean): Promise<Played> {
-    return this.#rounds.play(this.#job.profile, this.#job.seed, this.#index++, isInFault);
+    const { profile, seed } = this.#job;
+    const index = this.#index++;
+    return this.#rounds.play(profile === "each" ? ALL_PROFILES[index % ALL_PROFILES.length] : profile, seed, index, isInFault);
   }
 
   #playCalmly(): Promise<void> {

@@ -38,7 +38,8 @@ export function followsChangeOfCachedName(call: Call, { tree, calls }: History, 
     const [source, target] = [at, to ?? at].map(({ path }) => namesOf(path).at(-1));
     if (kind === "chmod" || kind === "utimens") return [];
     if (RENAMES.includes(kind) || kind === "unlink" || kind === "rmdir") return [source, target];
-    return endMs - startMs < SETTLED_MS ? [] : [target];
+    // A creation that ends late because of this very stall is no excuse for it.
+    return Math.min(endMs, call.beginMs) - startMs < SETTLED_MS ? [] : [target];
   };
   return calls.some(
     (change) =>

@@ -1,4 +1,4 @@
-// @needs setpriv, unshare, nsenter, fusermount3
+// @needs unshare, nsenter, fusermount3
 /**
  * The kinds of mount that a job can get. They differ in what the mount can learn about its callers.
  *
@@ -6,13 +6,14 @@
  * - `root`: root mounts with the tenant's own credentials, and makes the calls.
  * - `sidecar`: root mounts with a grant in a pid namespace of its own, as in a container. The mount sees the pid 0 for the user's calls.
  */
-import { chmodSync, chownSync, cpSync, mkdirSync } from "node:fs";
-import { basename, dirname, join } from "node:path";
+import { chmodSync, mkdirSync } from "node:fs";
+import { join } from "node:path";
+import { Account, type Command, runCommand } from "../account.ts";
 import { IS_LONG } from "../long.ts";
 import { issueGrantFile } from "../node/grants.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
-import { run, runOk } from "../run.ts";
+import { runOk } from "../run.ts";
 import { mountProcesses } from "./mount-processes.ts";
 import { TestMount } from "./test-mount.ts";
 
@@ -28,46 +29,6 @@ function chosenKinds(): readonly MountKind[] {
 
 /** The kinds that this run tests. */
 export const MOUNT_KINDS = chosenKinds();
-
-/** The user nobody. fusermount3 refuses a user that /etc/passwd lacks. */
-const USER_ID = 65_534;
-
-/** A program and its first arguments. */
-type Command = readonly string[];
-
-const runCommand = ([program, ...args]: Command): Promise<string> => runOk(program, args);
-
-/** The account under which a job's processes run. */
-export class Account {
-  readonly uid: number;
-  /** A directory that the account owns. */
-  readonly home = tempDirectory("home-");
-  /** The start of a command line, which runs the rest under the account. */
-  readonly via: Command;
-
-  constructor(kind: MountKind) {
-    this.uid = kind === "root" ? 0 : USER_ID;
-    chownSync(this.home, this.uid, this.uid);
-    const ids = [`--reuid=${this.uid}`, `--regid=${this.uid}`, "--clear-groups"];
-    const environment = ["env", `--chdir=${this.home}`, "--unset=XDG_RUNTIME_DIR", `HOME=${this.home}`, `TMPDIR=${this.home}`];
-    this.via = kind === "root" ? [] : ["setpriv", ...ids, ...environment];
-  }
-
-  /** A path at which the account can read this file or directory. That is a copy if the checkout is below /root, for example. */
-  async readable(path: string): Promise<string> {
-    const [program, ...args] = [...this.via, "test", "-r", path];
-    if ((await run(program, args)).status === 0) return path;
-    const copy = join(tempDirectory("copy-"), basename(path));
-    cpSync(path, copy, { recursive: true, dereference: true });
-    await runOk("chown", ["-R", String(this.uid), dirname(copy)]);
-    return copy;
-  }
-
-  /** Runs a command that must succeed. Returns its standard output. */
-  runOk(...command: Command): Promise<string> {
-    return runCommand([...this.via, ...command]);
-  }
-}
 
 export interface JobMount {
   readonly path: string;
@@ -92,7 +53,7 @@ export class JobMounts {
   }
 
   static async prepare(kind: MountKind, node: TestNode): Promise<JobMounts> {
-    const account = new Account(kind);
+    const account = new Account(kind === "root" ? "root" : "user");
     const own = await node.credentials("t");
     const credentials = kind === "root" ? own : (await issueGrantFile(node, own)).file;
     if (kind !== "user") return new JobMounts(kind, account, KISEKI, credentials);
@@ -119,7 +80,7 @@ export class JobMounts {
     mkdirSync(path);
     const unshare = ["unshare", "--mount", "--propagation=unchanged", "--pid", "--fork", "--kill-child", "--mount-proc"];
     await TestMount.mount(source, { path, args: ["-o", "allow_other", ...args], via: (command) => [...unshare, KISEKI, ...command] });
-    await runOk("chown", [`${USER_ID}:${USER_ID}`, path]);
+    await runOk("chown", [`${this.account.uid}:${this.account.uid}`, path]);
     return jobMount(path, (pid) => ["nsenter", `--target=${pid}`, "--mount", "--pid", KISEKI]);
   }
 }
