@@ -63,6 +63,7 @@ export const MS_REMOUNT = 0x20;
 export const MS_NOATIME = 0x400;
 export const MS_NODIRATIME = 0x800;
 export const MS_BIND = 0x1000;
+export const MS_RELATIME = 0x20_0000;
 
 /** sigprocmask(2) */
 export const SIG_BLOCK = 0;

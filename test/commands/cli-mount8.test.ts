@@ -183,7 +183,7 @@ test("remount changes only the named options, through mount(8) with and without 
     expect((await touch()).status).toBe(0);
   }
   await runOk(KISEKI, ["mount", path, "-o", "remount,noexec,nodiratime,relatime"]);
-  expect(flags()).toEqual(expect.arrayContaining(["noexec", "nosuid", "nodiratime", "noatime"]));
+  expect(flags()).toEqual(expect.arrayContaining(["noexec", "nosuid", "nodiratime", "relatime"]));
   const none = await run(KISEKI, ["mount", directory, "-o", "remount,ro"]);
   expect(none).toMatchObject({ status: 1, stderr: expect.stringMatching(/^kiseki: .*no kiseki mount to change.*\n$/) });
   await runOk("umount", [path]);
@@ -196,7 +196,7 @@ test("remount changes only the named options, through mount(8) with and without 
 const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides: string | null])[][] = [
   [
     ["defaults", "nosuid", null],
-    ["atime", "noatime", "relatime"],
+    ["atime", "relatime", "noatime"],
     ["async", null, null],
     ["nofail", null, null],
   ],
@@ -208,7 +208,7 @@ const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides
   ],
   [
     ["owner", "nosuid", null],
-    ["relatime", "noatime", "relatime"],
+    ["relatime", "relatime", "noatime"],
     ["nodiratime", null, null],
     ["silent", null, null],
   ],
@@ -220,7 +220,7 @@ const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides
   ],
   [
     ["users", "noexec", null],
-    ["strictatime", "noatime", "relatime"],
+    ["strictatime", "relatime", "noatime"],
     ["dirsync", "dirsync", null],
     ["X-anything", null, null],
   ],
@@ -235,7 +235,7 @@ const WORD_GROUPS: readonly (readonly [word: string, shows: string | null, hides
     ["nosuid", "nosuid", null],
     ["allow_dev", null, "nodev"],
     ["ro", "ro", "rw"],
-    ["auto", "noatime", "relatime"],
+    ["auto", "relatime", "noatime"],
     ["nolazytime", null, null],
   ],
   [

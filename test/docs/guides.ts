@@ -184,7 +184,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     commands: {
       "kiseki mount": { check: "kiseki quota /mnt/alice | grep -E '100(.0)? GiB'" },
       "-delete": {
-        check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -ctime +30 | grep -q labels`,
+        check: `${hasLabels("/mnt/data/old").check} && faketime '32 days' find /mnt/data/old -type f -atime +30 -ctime +30 | grep -q labels`,
       },
     },
   },

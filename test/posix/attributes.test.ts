@@ -163,12 +163,12 @@ lab.same(
 );
 
 lab.prints(
-  "[ATTR-2] reading does not update atime",
+  "[ATTR-9] reading a directory or a symbolic link does not update its atime",
   py`
-    put("f", pattern(10_000)); os.mkdir("d"); os.symlink("f", "l"); old = (5, 7)
-    for path in ["f", "d", "l"]: os.utime(path, ns=old, follow_symlinks=False)
-    get("f"); with_fd("f", os.O_RDWR, lambda fd: os.pread(fd, 100, 0)); os.listdir("d"); os.readlink("l"); with_fd("f", os.O_RDONLY, lambda fd: mmap.mmap(fd, 0, prot=mmap.PROT_READ)[:])
-    for path in ["f", "d", "l"]: show(path, (os.lstat(path).st_atime_ns, os.lstat(path).st_mtime_ns) == old)
+    os.mkdir("d"); os.symlink("d", "l"); old = (5, 7)
+    for path in ["d", "l"]: os.utime(path, ns=old, follow_symlinks=False)
+    os.listdir("d"); os.readlink("l")
+    for path in ["d", "l"]: show(path, (os.lstat(path).st_atime_ns, os.lstat(path).st_mtime_ns) == old)
   `,
-  ["f: True", "d: True", "l: True"],
+  ["d: True", "l: True"],
 );

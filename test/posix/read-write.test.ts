@@ -142,7 +142,7 @@ test("everything survives a remount", async () => {
     os.makedirs("tree/deep/er")
     put("tree/empty"); put("tree/small", "small"); put("tree/deep/big", pattern(9_000_000)); put("tree/deep/er/x", pattern(70000, 3), 0o600)
     os.symlink("../small", "tree/deep/link"); os.link("tree/small", "tree/deep/er/second name"); os.mkfifo("tree/pipe", 0o640)
-    os.utime("tree/small", ns=(1_000_000_001, 2_000_000_002)); os.utime("tree/deep", ns=(5, -7))
+    os.utime("tree/small", ns=(2**62 + 1, 2_000_000_002)); os.utime("tree/deep", ns=(5, -7))
     os.chown("tree/deep", 12, 34); os.setxattr("tree/small", "user.x", b"kept")
     with_fd("tree/holes", os.O_RDWR | os.O_CREAT, lambda fd: (os.pwrite(fd, b"end", 10_000_000), None)[1])
   `;
@@ -155,7 +155,7 @@ test("everything survives a remount", async () => {
   await lab.python(lab.mount.path, make);
   const before = await lab.python(lab.mount.path, look);
   expect(before).toContain("xattr: b'kept'");
-  expect(before).toContain("tree/small: (1000000001, 2000000002)");
+  expect(before).toContain("tree/small: (4611686018427387905, 2000000002)");
   expect(before).toContain("hole: True");
   await lab.remount();
   expect(await lab.python(lab.mount.path, look)).toEqual(before);

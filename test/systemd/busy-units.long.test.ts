@@ -48,8 +48,8 @@ test(
       "reboot-unit: 0 lost",
       "reboot-fstab: 0 lost",
       "reboot-command: 0 lost",
-      "/mnt/fstab rw,nosuid,nodev,noatime",
-      "/mnt/unit rw,nosuid,nodev,noatime",
+      "/mnt/fstab rw,nosuid,nodev,relatime",
+      "/mnt/unit rw,nosuid,nodev,relatime",
       "status 0",
     ]);
   },

@@ -1,6 +1,7 @@
 /** Implements `kiseki cat`. */
 
 import { open, stat } from "node:fs/promises";
+import { OpenFlag, UNCOUNTED_READ } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { followLinks } from "#client/sync/follow-links.ts";
 import { formatLocation, type GivenLocation, parentOf } from "#client/sync/location.ts";
@@ -33,7 +34,7 @@ function requireRegular(shown: string, type: number): void {
 
 async function printPath(path: string, buffer: Uint8Array): Promise<void> {
   requireRegular(path, typeOf(await stat(pathBytes(path))));
-  await using file = await open(pathBytes(path));
+  await using file = await open(pathBytes(path), OpenFlag.O_RDONLY | UNCOUNTED_READ);
   for (;;) {
     const { bytesRead } = await file.read(buffer, 0, buffer.length, null);
     if (bytesRead === 0) return;

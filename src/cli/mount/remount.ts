@@ -4,7 +4,7 @@ import { GivenOptions, type MountConfig } from "#common/config/mount-config.ts";
 import { OPT_IN_FLAGS } from "#common/config/mount-options.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
-import { MS_BIND, MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "#ffi/libc/constants.ts";
+import { MS_BIND, MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME } from "#ffi/libc/constants.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { remount } from "#ffi/libc/libc.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
@@ -20,14 +20,17 @@ const WORDS: Readonly<Record<string, readonly [set: number, clear: number]>> = {
   dev: [0, MS_NODEV],
   noexec: [MS_NOEXEC, 0],
   exec: [0, MS_NOEXEC],
+  noatime: [MS_NOATIME, MS_RELATIME],
+  atime: [MS_RELATIME, MS_NOATIME],
+  relatime: [MS_RELATIME, MS_NOATIME],
+  strictatime: [MS_RELATIME, MS_NOATIME],
   nodiratime: [MS_NODIRATIME, 0],
   diratime: [0, MS_NODIRATIME],
 };
 
 /** Applies `words` to the flags that mountinfo shows ("rw,nosuid,nodev,noatime"), and returns flags for mount(2). */
 function flagsAfter(shown: string, words: readonly string[]): number {
-  // Reads never update atime, whatever the words say.
-  let flags = MS_NOATIME;
+  let flags = MS_RELATIME;
   for (const word of [...shown.split(","), ...words]) {
     const [set, clear] = WORDS[word] ?? [0, 0];
     flags = (flags & ~clear) | set;

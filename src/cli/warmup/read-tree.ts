@@ -1,5 +1,6 @@
 /** Warms up a mount by reading through it. The kernel checks the permissions, and nothing is pinned. */
 import { constants, lstatSync, openSync, readdirSync, readlinkSync, readSync, realpathSync, statSync } from "node:fs";
+import { UNCOUNTED_READ } from "#client/fs/posix/vfs.ts";
 import { LINKS_NAMED_MAX, type UnstagedLink } from "#client/staging/reports.ts";
 import { closing } from "#common/closing.ts";
 import { codeOf } from "#common/code-of.ts";
@@ -67,7 +68,7 @@ export class TreeReader {
   }
 
   #readFile(path: string): void {
-    using file = closing(openSync(pathBytes(path), constants.O_RDONLY | constants.O_NONBLOCK));
+    using file = closing(openSync(pathBytes(path), constants.O_RDONLY | constants.O_NONBLOCK | UNCOUNTED_READ));
     for (let got = readSync(file.fd, this.#buffer); got > 0; got = readSync(file.fd, this.#buffer)) this.bytes += got;
     this.files++;
   }

@@ -35,8 +35,7 @@ export function fuseSettings(config: MountConfig, source: string, opened: Opened
     // Only the reply to an OPEN can name a backing file.
     passthrough: config.passthrough && !isImmutable && canPassThrough(opened),
     sharedMappings: config.sharedMmap === "local",
-    // Reads never update atime, so the mount table says so whatever the options are.
-    generic: [...config.kernelFlags, "noatime"].filter((flag) => process.geteuid?.() === 0 || !ROOT_ONLY_FLAGS.includes(flag)),
+    generic: config.kernelFlags.filter((flag) => process.geteuid?.() === 0 || !ROOT_ONLY_FLAGS.includes(flag)),
   };
 }
 

@@ -10,7 +10,7 @@ import { ProcessTooOld } from "#client/control/control.ts";
 import { LINEAGE_XATTR, type Lineage, lineageSchema, NO_LINEAGE } from "#client/control/lineage.ts";
 import { isAclName } from "#client/fs/posix/acl.ts";
 import { Errno, FsError } from "#client/fs/posix/errno.ts";
-import { type Name, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { type Name, RESERVED_NAME, UNCOUNTED_READ } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { numberOf } from "#client/fs/volume-table.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
@@ -362,7 +362,7 @@ class LocalDirectory extends LocalNode implements Directory {
 
   /** The name may have become a FIFO or a terminal since its lookup. The caller sees that in stat(). */
   async openFile(name: Name, isWritable = false): Promise<File> {
-    const fd = await this.#open(name, (isWritable ? O_RDWR : O_RDONLY) | O_NONBLOCK | O_NOCTTY);
+    const fd = await this.#open(name, (isWritable ? O_RDWR : O_RDONLY | UNCOUNTED_READ) | O_NONBLOCK | O_NOCTTY);
     if (this.tree.evictsPages) await this.call("evictPages", fd);
     return new LocalFile(this.tree, fd);
   }

@@ -18,7 +18,7 @@ test("the generic options of mount(8) and fstab are accepted", () => {
     given: [{ name: "ro", text: "false", source: "-o rw" }],
     kernelFlags: [],
     remount: null,
-    ignoredAtime: "relatime",
+    wantsStrictAtime: false,
   });
   expect(parseMountWords(["nodev,nosuid,noexec,noatime"]).kernelFlags.toSorted()).toEqual(["noatime", "nodev", "noexec", "nosuid"]);
 });
@@ -84,10 +84,10 @@ test("docs/reference/COMMANDS.md lists every option, its variable and its defaul
 });
 
 test.each([
-  ["relatime", "relatime"],
-  ["noatime,strictatime", "strictatime"],
-  ["relatime,noatime", null],
-  ["defaults,atime", null],
-])("of the words %s, the mount warns of %p", (words, ignoredAtime) => {
-  expect(parseMountWords([words])).toMatchObject({ ignoredAtime });
+  ["relatime", false],
+  ["noatime,strictatime", true],
+  ["strictatime,noatime", false],
+  ["defaults,atime", false],
+])("of the words %s, the mount warns of strictatime: %p", (words, wantsStrictAtime) => {
+  expect(parseMountWords([words])).toMatchObject({ wantsStrictAtime });
 });

@@ -28,6 +28,11 @@ export function isOlderReleaseOf13(protocol: number, release: string): boolean {
   return protocol === 13 && !Bun.semver.satisfies(release, `>=${OLDEST_RELEASE}`);
 }
 
+/** A node of protocol 13 takes an update of access times as an ordinary delta, and recalls the inodes. */
+export function commitOf13({ delta: { isAccess: _, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
+  return { ...request, delta };
+}
+
 /** An error of protocol 13 has its reason and its subject only in its text. */
 export function errorOf13(code: NodeErrorCode, message: string): NodeError {
   const known = (reason: NodeError["reason"], subject = ""): NodeError => new NodeError(code, message, { reason, subject });

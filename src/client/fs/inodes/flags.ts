@@ -6,7 +6,7 @@ import { FsError } from "../posix/errno.ts";
 import { type Caller, InodeFlag, OpenFlag, type SetAttr, UNKNOWN_ID } from "../posix/vfs.ts";
 import type { Inode } from "./inode.ts";
 
-/** Supported flags. NODUMP and NOATIME are stored but have no effect: dump(8) does not support kiseki, and reads never update atime. */
+/** Supported flags. NODUMP is stored but has no effect: dump(8) does not support kiseki. */
 const KNOWN_FLAGS = InodeFlag.IMMUTABLE | InodeFlag.APPEND | InodeFlag.NODUMP | InodeFlag.NOATIME;
 /** Changing these needs CAP_LINUX_IMMUTABLE. The caller's capabilities are unknown here, so it must be root. */
 const PRIVILEGED_FLAGS = InodeFlag.IMMUTABLE | InodeFlag.APPEND;

@@ -119,6 +119,11 @@ export function isDirectory({ mode }: InodeAttributes): boolean {
   return (mode & FileType.MASK) === FileType.DIRECTORY;
 }
 
+/** Whether two states of an inode differ at most in their atime. Its other records are then the same too. */
+export function isSameExceptAtime(a: InodeAttributes, b: InodeAttributes): boolean {
+  return a.fileId === b.fileId && Buffer.compare(encodeInode(a), encodeInode({ ...b, atimeSec: a.atimeSec, atimeNsec: a.atimeNsec })) === 0;
+}
+
 /** A decrypted record does not have the format of this version. */
 export class RecordFormatError extends Error {
   override readonly name = "RecordFormatError";

@@ -87,3 +87,6 @@ export function hashAfterCookie(cookie: number): Uint8Array {
 export function hashText(hash: Uint8Array): string {
   return byteText(hash);
 }
+
+/** The decrypted record of an inode, without a lease. */
+export type VersionedAttributes = Pick<LoadedInode, "version" | "attributes">;

@@ -15,7 +15,16 @@ import {
   placeholderName,
   placeholderNumber,
 } from "./corruption.ts";
-import { cookieOf, type FileRef, hashText, type LoadedDentry, type LoadedEntry, type LoadedInode, type StoredRegion } from "./loaded.ts";
+import {
+  cookieOf,
+  type FileRef,
+  hashText,
+  type LoadedDentry,
+  type LoadedEntry,
+  type LoadedInode,
+  type StoredRegion,
+  type VersionedAttributes,
+} from "./loaded.ts";
 import type { RecallLog } from "./recall-log.ts";
 import { RefusedAttributes } from "./refused-attributes.ts";
 
@@ -54,6 +63,13 @@ export class ResponseDecoder {
     if (first !== null && !regionFits(attributes, 0, first.generation))
       throw this.#shard.rejectResponse(ino, "extent map of region 0 does not match the inode's generation");
     return { number: ino, version, isCorrupt: false, attributes, counters, region0: first, leased };
+  }
+
+  /** Decrypts an inode's record alone. Returns null if it is absent or corrupt. */
+  attributes(number: number, record: StoredRecord | null): VersionedAttributes | null {
+    const key = inodeKey(number);
+    const attributes = record && this.#shard.corruption.attempt(key, () => this.#openAttributes(key, record));
+    return record && attributes && { version: record.version, attributes };
   }
 
   #openAttributes(key: Uint8Array, attr: StoredRecord): InodeAttributes {

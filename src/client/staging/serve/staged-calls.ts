@@ -61,7 +61,7 @@ export class StagedCalls implements AnyCalls {
       view = new StagedView({
         onLeft: (inos) => this.#hooks.onChange(ns, inos),
         onFault: (error) => this.#hooks.onFault(error),
-        versionOnNode: async (ino) => (await this.#ask("get", { ns, keys: [inodeKey(ino)] })).records[0]?.version,
+        recordsOnNode: async (inos) => (await this.#ask("get", { ns, keys: inos.map(inodeKey) })).records,
         keys: () => this.#hooks.keysOf(ns),
       });
       this.#views.set(ns, view);
@@ -275,6 +275,7 @@ export class StagedCalls implements AnyCalls {
 
   #commit(request: RequestOf<"commit">): Promise<ResponseOf<"commit">> | null {
     const { ns, delta } = request;
+    if (delta.isAccess === true) return null;
     const inos = [...touchedBy(delta)];
     for (const watcher of this.#watchers) watcher(ns, inos);
     this.#of(ns)?.leave(inos);

@@ -139,6 +139,8 @@ const delta = struct({
   isWithinRanges: optional(flag),
   /** The delta moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set. */
   isRelocation: optional(flag),
+  /** The delta only updates access times, so other sessions get its records and keep their leases. It needs `isRelocation` to be set. */
+  isAccess: optional(flag),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
 export type Delta = TypeOf<typeof delta>;

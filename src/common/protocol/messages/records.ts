@@ -20,6 +20,7 @@ import {
   tuple,
 } from "../codec/fields.ts";
 import {
+  COMMIT_ITEMS_MAX,
   GET_KEYS_MAX,
   INO_GRANT_MAX,
   INO_MAX,
@@ -180,9 +181,19 @@ export const RECORD_OPS = {
   /**
    * Node to client: another session's commit ended these leases. The client responds after it has invalidated its caches. With
    * `keepsLeases`, only exclusive leases end: the client flushes its batches and keeps caching the inodes. With `isReclaim`,
-   * nothing has changed: the client may lease its open files again, and keep their pages.
+   * nothing has changed: the client may lease its open files again, and keep their pages. With `accessed`, the leases remain: it has
+   * the new record of each inode, and the client invalidates only those in which more than the atime has changed.
    */
-  recall: operation(41, { ...someInodes, keepsLeases: flag, isReclaim: optional(flag) }, {}),
+  recall: operation(
+    41,
+    {
+      ...someInodes,
+      keepsLeases: flag,
+      isReclaim: optional(flag),
+      accessed: optional(list({ encode: encodeRecord, decode: decodeRecord }, COMMIT_ITEMS_MAX)),
+    },
+    {},
+  ),
   /** The session has these files open: a deletion by another session keeps their records until fileRelease, or the end of this session. */
   fileHold: operation(120, someInodes, {}),
   fileRelease: operation(121, someInodes, {}),

@@ -35,6 +35,12 @@ export function writtenInos({ puts }: Delta): Set<number> {
   return new Set(puts.flatMap(({ key }) => (isRegionKey(key) ? [inodeOfKey(key)] : [])));
 }
 
+/** Whether the delta claims to update only access times, and has that form: it is durable, and only replaces attributes. */
+export function isAccessDelta({ isAccess, durable, puts, deletes, deletePrefixes, bumps, leases }: Delta): boolean {
+  if (isAccess !== true || !durable) return false;
+  return deletes.length + deletePrefixes.length + bumps.length + leases.length === 0 && puts.every(({ key }) => isAttrKey(key));
+}
+
 /** The inodes that a delta touches or checks. Other sessions must flush their batches for them first. */
 export function inosSeen(delta: Delta): number[] {
   const looked = delta.checks.map((check) => {

@@ -39,9 +39,9 @@ export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClie
       reply(encodeResponseFrame("discovered", frame.requestId, {}));
       return;
     }
-    const { ns, inos, keepsLeases, isReclaim = false } = decodeRequest("recall", frame.header);
+    const { ns, inos, keepsLeases, isReclaim = false, accessed } = decodeRequest("recall", frame.header);
     const done = (): void => reply(encodeResponseFrame("recall", frame.requestId, {}));
-    const invalidated = onRecall?.(ns, inos, keepsLeases, isReclaim);
+    const invalidated = onRecall?.(ns, inos, keepsLeases, isReclaim, accessed);
     if (invalidated instanceof Promise) invalidated.then(done, failed);
     else done();
   } catch (error) {
