@@ -14,6 +14,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from itertools import pairwise
 from multiprocessing.synchronize import Barrier
 
 AT_FDCWD = -100
@@ -53,7 +54,8 @@ def fillers(lasting: dict) -> list[str]:
     return [f"{FILLER}{number}" for number in range(lasting["fillers"])]
 
 
-def read_slowly(fd: int, buffer_bytes: int) -> Iterator[str]:
+def read_slowly(fd: int, buffer_bytes: int, marks_ms: list[float]) -> Iterator[str]:
+    """Adds the time after each part to `marks_ms`."""
     buffer = ctypes.create_string_buffer(buffer_bytes)
     os.lseek(fd, 0, os.SEEK_SET)
     while (length := libc.getdents64(fd, buffer, buffer_bytes)) > 0:
@@ -64,6 +66,7 @@ def read_slowly(fd: int, buffer_bytes: int) -> Iterator[str]:
             if name not in (".", ".."):
                 yield name + "/" * (kind == DT_DIR)
             at += size
+        marks_ms.append(now_ms())
         time.sleep(LISTING_PAUSE_S)
     if length < 0:
         raise OSError(ctypes.get_errno(), "getdents64")
@@ -100,6 +103,7 @@ def build(root: str, tree: list[str], lasting: dict | None, is_flushed: bool) ->
 class Caller:
     def __init__(self, roots: list[str], lasting: dict | None, requests: list[dict]) -> None:
         self.roots, self.lasting = roots, lasting
+        self.marks_ms: list[float] = []
         places = [(request["mount"], request.get(end, {})) for request in requests for end in ("at", "to")]
         used = {(mount, place["descriptor"]) for mount, place in places if "descriptor" in place}
         self.descriptors = {(mount, path): os.open(f"{roots[mount]}/{path}", os.O_DIRECTORY) for mount, path in sorted(used)}
@@ -148,7 +152,7 @@ class Caller:
         opened = path if isinstance(path, int) else os.open(path, os.O_DIRECTORY, dir_fd=fd)
         try:
             if buffer_bytes is not None:
-                return sorted(read_slowly(opened, buffer_bytes))
+                return sorted(read_slowly(opened, buffer_bytes, self.marks_ms))
             with os.scandir(opened) as entries:
                 return sorted(entry.name + "/" * entry.is_dir(follow_symlinks=False) for entry in entries)
         finally:
@@ -171,6 +175,9 @@ def work(job: dict, process: int, barrier: Barrier, begun_ms: ctypes.Array, resu
             except OSError as error:
                 result = {"error": errno.errorcode[error.errno]}
             call = {"endMs": now_ms(), "beginMs": begin_ms, "process": process, **request, **result}
+            if caller.marks_ms:
+                call["slowestPart"] = max(pairwise([begin_ms, *caller.marks_ms, call["endMs"]]), key=lambda part: part[1] - part[0])
+                caller.marks_ms.clear()
             begun_ms[process] = 0
             os.write(results, json.dumps(call).encode() + b"\n")
 

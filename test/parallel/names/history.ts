@@ -49,6 +49,8 @@ export interface Call extends Request {
   readonly process: number;
   readonly beginMs: number;
   readonly endMs: number;
+  /** For a listing with `bufferBytes`: the begin and end of its slowest read. */
+  readonly slowestPart?: readonly [number, number];
   readonly error?: string;
   readonly attributes?: Attributes;
   /** A directory's name ends with a slash. */

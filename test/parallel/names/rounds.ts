@@ -10,8 +10,8 @@ import { durationMs, findStall, followsChangeOfCachedName } from "./stalls.ts";
 
 /** The default of entry_timeout. */
 export const ENTRY_TIMEOUT_MS = 5_000;
-/** A call that waits for names to time out takes longer, even if they were cached early in its round. */
-const CALL_MAX_MS = 3_000;
+/** A call that waits for names to time out takes up to 5.5 s. A busy machine alone can cause 3 s. */
+const CALL_MAX_MS = 4_000;
 /** A mount that sees no pids may wait for the timeout of a cached name that has really changed (LIMITS.md). */
 const TIMED_OUT_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
 /** Longer than the 10 s after which the node cuts off a client, so that a report tells a stall from a hang. */

@@ -19,6 +19,14 @@ test("only the part of a pause that overlaps the call is discounted", () => {
   expect(stallOf(11_000, [[11_000, 20_000]])).toBe("a call took 10000 ms");
 });
 
+test("a long listing is a stall only if one of its reads is", () => {
+  const stalls = [6_000, 6_001].map((toMs) => {
+    const call = { kind: "list", mount: 0, process: 0, at: { path: "p" }, beginMs: 0, endMs: 9_000, slowestPart: [0, toMs] } as const;
+    return findStall({ calls: [call], pauses: [], isComplete: true }, () => LIMIT_MS)?.split("\n")[0];
+  });
+  expect(stalls).toEqual([undefined, "a call took 6001 ms"]);
+});
+
 test("no pause excuses a job that has not ended", () => {
   expect(stallOf(20_000, [[0, 20_000]], false)).toBe("a process hangs or has failed");
 });

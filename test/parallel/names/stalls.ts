@@ -7,8 +7,9 @@ const WAITING_MS = 500;
 /** A mount caches absent names only in a directory that has not changed for 5 s, by an mtime in whole seconds. */
 const SETTLED_MS = 4_000;
 
-/** The call's time without the pauses. A deadlock needs no CPU, so it causes none. */
-export function durationMs({ beginMs, endMs }: Call, pauses: Outcome["pauses"]): number {
+/** The call's time without the pauses. A deadlock needs no CPU, so it causes none. Each read of a long listing is a call of its own. */
+export function durationMs(call: Call, pauses: Outcome["pauses"]): number {
+  const [beginMs, endMs] = call.slowestPart ?? [call.beginMs, call.endMs];
   return pauses.reduce((left, [from, to]) => left - Math.max(0, Math.min(to, endMs) - Math.max(from, beginMs)), endMs - beginMs);
 }
 
