@@ -3,12 +3,17 @@
  * automatically only for inodes that it creates, so each such change would otherwise cost a round trip.
  */
 import { pushAll } from "#common/arrays.ts";
+import { QueueMap } from "#common/queue-map.ts";
 import type { Inode } from "./inode.ts";
 
 /** Changes this close together count as a walk. A single change takes no extra leases, which other mounts would have to recall. */
 const WALK_GAP_MS = 500;
 /** Entries considered for one change: 1 ms of the node's time. */
 const ENTRIES_AT_ONCE = 1_024;
+/** A walk changes each file once. A file that changes again within this time is being rewritten, like a job's status file. */
+const REPEAT_MS = 60_000;
+/** The changed names that are remembered, at about 150 bytes each. Only changes that cost a round trip count. */
+const CHANGED_NAMES_MAX = 16_384;
 
 /** Implemented by NamespaceCache. */
 export interface KnownInodes {
@@ -21,7 +26,8 @@ export interface KnownInodes {
 export class LeaseAhead {
   readonly #namespace: KnownInodes;
   #lastChangeMs = Number.NEGATIVE_INFINITY;
-  #lastChanged = 0;
+  /** performance.now() of each name's last change, the oldest first. A status file that is replaced by a rename keeps only its name. */
+  readonly #changedAtMs = new QueueMap<string, number>();
   /** The inodes of the walk's last request, and how many of them have been changed without their lease all the same. */
   #asked = new Set<number>();
   #refusedCount = 0;
@@ -38,14 +44,14 @@ export class LeaseAhead {
     const file = inodes.find(({ isDirectory }) => !isDirectory);
     const dir = file?.foundIn;
     if (file === undefined || dir?.cachedDirectory == null) return [];
-    const [before, beforeMs] = [this.#lastChanged, this.#lastChangeMs];
-    [this.#lastChanged, this.#lastChangeMs] = [file.number, performance.now()];
+    // A job that keeps rewriting its status files must not take the other files from the mount that reads them.
+    if (this.#noteChange(`${dir.number}/${file.name}`) === "repeated") return [];
+    const beforeMs = this.#lastChangeMs;
+    this.#lastChangeMs = performance.now();
     if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) {
       this.#asked.clear();
       return [];
     }
-    // A job that keeps rewriting its status file must not take the other files from the mount that reads them.
-    if (file.number === before) return [];
     // The node reclaims another mount's leases for a long walk, so a refused request is repeated, at doubling distances.
     if (this.#asked.has(file.number)) return Number.isInteger(Math.log2(++this.#refusedCount)) ? this.#leasable(this.#asked) : [];
     const numbers = dir.cachedDirectory.nextToLease(ENTRIES_AT_ONCE);
@@ -54,6 +60,14 @@ export class LeaseAhead {
     this.#asked = new Set(numbers);
     this.#refusedCount = 0;
     return this.#leasable(this.#asked);
+  }
+
+  #noteChange(name: string): "first" | "repeated" {
+    const nowMs = performance.now();
+    const beforeMs = this.#changedAtMs.get(name) ?? Number.NEGATIVE_INFINITY;
+    this.#changedAtMs.delete(name);
+    this.#changedAtMs.set(name, nowMs).trimTo(CHANGED_NAMES_MAX);
+    return nowMs - beforeMs < REPEAT_MS ? "repeated" : "first";
   }
 
   #leasable(numbers: ReadonlySet<number>): number[] {
