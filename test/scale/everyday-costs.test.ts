@@ -47,6 +47,21 @@ interface Pattern {
   readonly atMost: { requests?: number; uploads?: number; commits?: number; mib?: number };
 }
 
+/** Another mount keeps rewriting files in the directory, and this one follows them. */
+function besideStatusFiles(count: number): Pattern {
+  return {
+    prepare: py`
+      fill(here, 200 + ${count}, 20_000); os.listdir(there)
+      for i in range(200): get(f"{here}/{i}")
+      for step in range(12):
+          for i in range(200, 200 + ${count}): put(f"{there}/{i}", b"%d" % step)
+          for i in range(200, 200 + ${count}): assert get(f"{here}/{i}") == b"%d" % step
+    `,
+    work: 'for i in range(200): assert get(f"{here}/{i}") == content(i, 20_000)',
+    atMost: { requests: 19, mib: 1 },
+  };
+}
+
 const PATTERNS: Record<string, Pattern> = {
   "reading 5 of 300 inputs of 300 KB": {
     prepare: "fill(here, 300, 300_000)",
@@ -125,6 +140,7 @@ const PATTERNS: Record<string, Pattern> = {
     work: 'fill(there, 300, 2000); assert get(f"{there}/299") == content(299, 2000)',
     atMost: { requests: 150 },
   },
+  ...Object.fromEntries([2, 30].map((count) => [`reading 200 cached outputs beside ${count} status files`, besideStatusFiles(count)])),
   "saving 200 pictures of 110 KB": {
     // The other mounts have just synced `here`, so the node lets nobody buffer changes in that directory for a second.
     work: 'os.mkdir(f"{here}/new")\nfor i in range(200): put(f"{here}/new/{i}", content(i, 110_000)); time.sleep(0.005)',

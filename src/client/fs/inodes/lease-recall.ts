@@ -12,6 +12,7 @@ import type { KernelCache } from "../posix/vfs.ts";
 import type { FileHolds, HeldNamespace } from "./file-holds.ts";
 import type { Inode } from "./inode.ts";
 import type { InodeTable } from "./inode-table.ts";
+import { ReclaimedFiles } from "./reclaimed-files.ts";
 import type { RemovedInodes } from "./removed-inodes.ts";
 import type { WriteOrder } from "./write-order.ts";
 
@@ -32,6 +33,7 @@ interface InodeCache extends HeldNamespace {
 }
 
 export class LeaseRecall {
+  readonly reclaimed = new ReclaimedFiles();
   readonly #cache: InodeCache;
   readonly #table: InodeTable;
   readonly #removed: RemovedInodes;
@@ -71,6 +73,8 @@ export class LeaseRecall {
     await nextTurn();
     if (isOverdue) this.overdue--;
     const waits: Promise<void>[] = [];
+    const inodes = numbers.flatMap((number) => this.#table.get(number) ?? []);
+    this.reclaimed.recalled(inodes, isReclaim);
     for (const number of numbers) {
       const inode = this.#table.get(number);
       const mayRenew = isReclaim && inode !== undefined && this.#mayRenew(inode);

@@ -1,0 +1,49 @@
+/**
+ * Leases the files of a directory again that the node has reclaimed together. A job that rewrites many status files looks like a walk at
+ * first (lease-ahead.ts), so the node takes their siblings from the mount that reads them. Those have not changed: one request renews their
+ * leases, and their cached content stays.
+ */
+import { discard } from "#common/discard.ts";
+import { GET_KEYS_MAX } from "#common/protocol/limits.ts";
+import type { Name } from "../posix/vfs.ts";
+import type { Inode } from "./inode.ts";
+
+/** A renewal recalls the leases of a walk that is still running, so a single miss causes none. */
+const MISSES_MIN = 2;
+/** A miss costs about as much as this many entries of a renewal. */
+const FILES_PER_MISS = 32;
+
+interface Siblings {
+  readonly dir: Inode;
+  /** Names, because the inodes may be evicted. */
+  readonly names: Name[];
+  missCount: number;
+}
+
+export class ReclaimedFiles {
+  readonly #siblings = new WeakMap<Inode, Siblings>();
+
+  /** Records the inodes of one recall. `isReclaim`: they have not changed. */
+  recalled(inodes: readonly Inode[], isReclaim: boolean): void {
+    const byDirectory = new Map<Inode, Siblings>();
+    for (const inode of inodes) {
+      const dir = inode.namedIn;
+      this.#siblings.delete(inode);
+      if (!isReclaim || dir === null || inode.isDirectory) continue;
+      const siblings = byDirectory.getOrInsertComputed(dir, () => ({ dir, names: [], missCount: 0 }));
+      siblings.names.push(inode.name);
+      this.#siblings.set(inode, siblings);
+    }
+  }
+
+  /** Records that a stale inode is being fetched. Returns the renewal that this miss starts, which never rejects, or null. */
+  missed(inode: Inode, cacheNames: (dir: Inode, names: readonly Name[]) => Promise<void>): Promise<unknown> | null {
+    const siblings = this.#siblings.get(inode);
+    if (siblings === undefined || siblings.names.length === 0) return null;
+    this.#siblings.delete(inode);
+    if (++siblings.missCount < Math.max(MISSES_MIN, siblings.names.length / FILES_PER_MISS)) return null;
+    const pages = Iterator.from(siblings.names.splice(0)).chunks(GET_KEYS_MAX);
+    // After a failure each file is fetched when it is used.
+    return Promise.all(pages.map((names) => cacheNames(siblings.dir, names))).catch(discard);
+  }
+}
