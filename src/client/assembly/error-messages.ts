@@ -71,6 +71,7 @@ function nodeFailure(error: NodeError): Failure {
     case "session_lost":
     case "lock_lost":
     case "recalled":
+    case "lapsed":
       return { exitStatus: ExitStatus.unreachable, message: `${error.message}; try again when the storage node is back` };
     case "no_space":
       return failed("; the storage node's disk is full: free space there, or delete files");

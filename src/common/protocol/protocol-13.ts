@@ -28,8 +28,8 @@ export function isOlderReleaseOf13(protocol: number, release: string): boolean {
   return protocol === 13 && !Bun.semver.satisfies(release, `>=${OLDEST_RELEASE}`);
 }
 
-/** A node of protocol 13 takes an update of access times as an ordinary delta, and recalls the inodes. */
-export function commitOf13({ delta: { isAccess: _, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
+/** A node of protocol 13 takes an update of access times as an ordinary delta, and recalls the inodes. It tracks no changed bytes. */
+export function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
   return { ...request, delta };
 }
 

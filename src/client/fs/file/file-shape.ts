@@ -1,4 +1,5 @@
 /** Extent operations other than read and write: truncate, fallocate, and sharing chunks between files. */
+import { RANGE_END, rangeAt } from "#common/protocol/model/byte-ranges.ts";
 import { regionKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import { changePending, pendingOf } from "../inodes/attributes.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -65,6 +66,8 @@ export async function truncate(
   const outcome: Outcome = {
     buffered: { number: inode.number, below: namespace.journal?.position ?? 0, cutAt: size },
     request: caller.request ?? 0,
+    // An extension also cuts off the writes that another mount buffers beyond the new size.
+    range: rangeAt(size),
   };
   // Dirty bytes below the new size stay dirty. Pending attributes are committed with this delta.
   const { pending, stored } = inode;
@@ -96,7 +99,10 @@ export async function truncate(
       await cutFarTail(namespace, inode, size, finish);
       await cutTail(namespace, inode, size, finish, outcome);
     }
-    content.frozen?.truncate(size);
+    const { frozen } = content;
+    frozen?.truncate(size);
+    // The size is stored now. A late flush must not restore it after another mount's truncate.
+    if (frozen !== null && frozen.end === size) frozen.end = frozen.endBelow(size);
     if (isUncontended && !inode.isStale) namespace.order.committed(inode, inode.stored);
   } finally {
     if (cutsDirty) content.thaw();
@@ -123,8 +129,8 @@ async function cutAll(namespace: NamespaceCache, inode: Inode, finish: Finish, o
   });
 }
 
-/** The journal's fields for a call's last delta. */
-type Outcome = Pick<InodeChange, "buffered" | "request">;
+/** The range that a delta cuts off, and the journal's fields for a call's last delta. */
+type Outcome = Pick<InodeChange, "range" | "buffered" | "request">;
 
 /** Shortens the file in steps while more regions lie beyond `size` than one delta can drop. Each step leaves a valid, shorter file. */
 async function cutFarTail(namespace: NamespaceCache, inode: Inode, size: Offset, finish: Finish): Promise<void> {
@@ -134,12 +140,14 @@ async function cutFarTail(namespace: NamespaceCache, inode: Inode, size: Offset,
   while (regions.length > REGIONS_PER_DELTA) {
     const [first] = regions.splice(-REGIONS_PER_DELTA);
     const shorter = offsetInRegion(first as number, 0);
-    await cutTail(namespace, inode, shorter, async (attributes) => ({ ...(await finish(attributes)), size: shorter }));
+    await cutTail(namespace, inode, shorter, async (attributes) => ({ ...(await finish(attributes)), size: shorter }), {
+      range: rangeAt(shorter),
+    });
   }
 }
 
 /** Drops the stored extents from `size` on, if any, and sets the size. */
-async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, finish: Finish, outcome: Outcome = {}): Promise<void> {
+async function cutTail(namespace: NamespaceCache, inode: Inode, size: Offset, finish: Finish, outcome: Outcome): Promise<void> {
   const { content } = inode;
   const lastRegion = regionOf(size);
   const within = withinRegion(size);
@@ -193,7 +201,7 @@ export async function zeroRange(
   const punches = (mode & FallocateMode.PUNCH_HOLE) !== 0;
   // cp --sparse=always punches each hole beyond the end of its copy. A commit for each would send all extents again.
   const isBeyondEnd = punches && offset >= inode.size && namespace.isCurrent(inode) && !inode.content.isHidden;
-  if (isBeyondEnd) await markModified(namespace, inode, caller);
+  if (isBeyondEnd && inode.pending !== null) await markModified(namespace, inode, caller);
   else {
     await writer.flushLocked(namespace, inode, false);
     await clearRange(namespace, inode, caller, offset, end);
@@ -311,6 +319,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
       }
       const after = map.clone();
       after.clear(region === first ? withinRegion(offset) : 0, distance(regionStart, end, REGION_BYTES));
+      if (after.coveredBytes === map.coveredBytes) continue;
       allocated -= map.coveredBytes - after.coveredBytes;
       changed.set(region, after);
       if (after.isEmpty) deletes.push(regionKey(inode.number, region));
@@ -319,7 +328,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
     }
     const attributes = { ...modifiedBy(caller, inode), generation: cutGeneration(inode.stored.generation), regionGenerations, allocated };
     const applied = (): void => inode.content.replaceStored(changed);
-    return { attributes, puts, deletes, applied };
+    return { attributes, puts, deletes, applied, range: rangeAt(offset, distance(offset, next ?? end, RANGE_END)) };
   });
   // The kernel drops the pages of the range itself.
   if (followsKernel && !inode.isStale) inode.inKernel.pages.markCurrent();
@@ -382,7 +391,8 @@ export async function shareRange(
       attributes.generation = generation;
       attributes.regionGenerations = withGenerations(attributes.regionGenerations, changed.keys(), generation);
       attributes.size = maxOffset(attributes.size, addOffset(last.position, last.length));
-      return { attributes: { ...attributes, allocated }, puts, applied: () => target.content.replaceStored(changed) };
+      const applied = (): void => target.content.replaceStored(changed);
+      return { attributes: { ...attributes, allocated }, puts, applied, range: rangeAt(targetOffset, count) };
     });
   const inline = pieces.flatMap(({ position, length: bytes, source: from, offset }) =>
     from?.kind === "inline" ? [{ offset: position, data: from.data.subarray(offset, offset + bytes) }] : [],

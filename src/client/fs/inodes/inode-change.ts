@@ -1,4 +1,5 @@
 /** Optimistic update of one inode's record: build the change from the cached state, commit it, and rebuild it after a conflict. */
+import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { encodeInode, type InodeAttributes } from "../records/inode-record.ts";
 import type { BufferedEffect, Change, PlainPut } from "../shard/change.ts";
@@ -11,6 +12,8 @@ export interface InodeChange {
   puts?: PlainPut[];
   deletes?: Uint8Array[];
   deletePrefixes?: Uint8Array[];
+  /** The bytes that the change writes, zeroes or cuts off. */
+  range?: ByteRange;
   /** See Change. */
   buffered?: BufferedEffect;
   request?: number;
@@ -40,7 +43,7 @@ export async function changeInode(namespace: NamespaceCache, inode: Inode, build
     // Take the version first: another mount's change can arrive while build() waits.
     const basis = unchanged(inode);
     if (inode.isCorrupt) throw new CorruptionError(`inode ${inode.ino}`);
-    const { attributes, puts = [], applied, ...rest } = await build();
+    const { attributes, puts = [], applied, range, ...rest } = await build();
     const isKnown = namespace.isCurrent(inode);
     const result = await namespace.shard.commit({
       ...rest,
@@ -49,6 +52,7 @@ export async function changeInode(namespace: NamespaceCache, inode: Inode, build
       // The version does not cover a directory's counters, so a lease would make outdated ones count as current.
       leases: inode.isLeased || inode.isDirectory ? [] : [inode.number],
       isKnown,
+      changed: range && [{ ino: inode.number, ranges: [range] }],
     });
     if (result.ok) {
       if (!inode.committed(result.seq, attributes)) return inode.forgetMemory();

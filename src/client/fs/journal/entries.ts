@@ -209,11 +209,12 @@ export function encodeChange(change: Change, real: (version: number) => number):
     encodeEffect(change.buffered),
     change.request ?? 0,
     change.isAppend === true,
+    change.changed?.map(({ ino, ranges }) => [ino, ranges?.map(({ start, end }) => [start, end]) ?? null]) ?? null,
   ];
 }
 
 export function decodeChange(encoded: unknown): Change {
-  const [checks, puts, deletes, deletePrefixes, bumps, leases, effect, request, isAppend] = encoded as [
+  const [checks, puts, deletes, deletePrefixes, bumps, leases, effect, request, isAppend, changed] = encoded as [
     unknown[],
     [Uint8Array, string, number, Uint8Array[], Uint8Array, PlainPut["written"] | null][],
     Uint8Array[],
@@ -223,6 +224,7 @@ export function decodeChange(encoded: unknown): Change {
     unknown,
     number,
     boolean | undefined,
+    [number, [number, number][] | null][] | null | undefined,
   ];
   const buffered = decodeEffect(effect);
   return {
@@ -243,6 +245,7 @@ export function decodeChange(encoded: unknown): Change {
     leases,
     request,
     isAppend: isAppend === true,
+    changed: changed?.map(([ino, ranges]) => ({ ino, ranges: ranges?.map(([start, end]) => ({ start, end })) ?? null })),
     ...(buffered === null ? {} : { buffered }),
   };
 }

@@ -1,7 +1,7 @@
 /** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
 
 import { maxOf } from "#common/arrays.ts";
-import { RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import { type ByteRange, RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
@@ -21,8 +21,7 @@ export function dirtyRanges(inode: Inode): RangeSet {
   const dirty = new RangeSet();
   if (inode.content.appendedFrom !== null || setsAttributes(inode.pending)) dirty.add(WHOLE_FILE);
   for (const layer of layersOf(inode)) {
-    for (const [region, { extents }] of layer.regions)
-      for (const { start, end } of extents) dirty.add(rangeAt(offsetInRegion(region, start), end - start));
+    for (const range of layer.rangesIn(layer.regions.keys())) dirty.add(range);
     // A flush extends the file to here, even if a truncate has cut the write that reached so far.
     if (layer.end > 0) dirty.add(rangeAt(Number(layer.end) - 1, 1));
   }
@@ -47,9 +46,20 @@ function overwrites(inode: Inode): { region: number; start: number; end: number 
   return found;
 }
 
+/** The bytes whose change by another mount makes a late flush conflict. */
+export function contestedRanges(inode: Inode): readonly ByteRange[] {
+  const contested = new RangeSet();
+  for (const { region, start, end } of overwrites(inode)) contested.add(rangeAt(offsetInRegion(region, start), end - start));
+  // A flush extends the file to here, even if a truncate has cut the write that reached so far.
+  if (inode.content.appendedFrom === null)
+    for (const { end } of layersOf(inode)) if (end > inode.stored.size) contested.add(rangeAt(Number(end) - 1, 1));
+  return contested.ranges;
+}
+
 /**
- * Whether a buffered write lies on stored bytes of a region that has changed since `base`, or the file was cut since. Records do not say
- * when each byte was written, so this can be a false alarm. It misses a cut that later writes or extensions have made up for.
+ * Judges late writes by the records alone, if the node does not know the fate of their bytes. Returns whether one lies on stored bytes of a
+ * region that has changed since `base`, or the file was cut since. Records do not say when each byte was written, so this can be a false
+ * alarm. It misses a cut that later writes or extensions have made up for.
  */
 export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
   const { size, allocated, generation, regionGenerations } = inode.stored;

@@ -26,8 +26,9 @@ interface Parts {
    *   unannounced   other mounts may cache older bytes there
    *   doubted       they may have lost their ranges with the connection. The next declaration tells.
    *   late          they have lost them. No further write is buffered before their flush, which must not replace newer data.
+   *   lapsed        late, but each had its range until the node took it. So the node may know which bytes have changed since.
    */
-  writes: "ordered" | "unannounced" | "doubted" | "late";
+  writes: "ordered" | "unannounced" | "doubted" | "late" | "lapsed";
 }
 
 /** An event's effect. For each part that changes: its next value, or that for each previous value that changes. */
@@ -52,11 +53,13 @@ const TRANSITIONS = {
   firstWrite: { writes: "ordered" },
   wroteWithoutRange: { writes: { ordered: "unannounced" } },
   rangesDoubted: { writes: { ordered: "doubted", unannounced: "doubted" } },
-  rangesConfirmed: { writes: { doubted: "unannounced" } },
+  rangesConfirmed: { writes: { doubted: "unannounced", lapsed: "late" } },
+  /** The node has refused their claim. */
+  rangesRefused: { writes: { ordered: "late", unannounced: "late", doubted: "lapsed" } },
   rangesLost: { writes: "late" },
 } satisfies Record<string, Transition>;
 
-export type DoubtEvent = "rangesDoubted" | "rangesLost";
+export type DoubtEvent = "rangesDoubted" | "rangesRefused" | "rangesLost";
 export type FileEvent = keyof typeof TRANSITIONS;
 
 function next<V extends string>(value: V, rule: V | Partial<Record<V, V>> | undefined): V {
@@ -85,9 +88,13 @@ export class FileState implements Readonly<Parts> {
     return this.#lease === "private" || this.#lease === "whole";
   }
 
+  get isLate(): boolean {
+    return this.#writes === "late" || this.#writes === "lapsed";
+  }
+
   /** The stored state when doubted or late writes were last known to be the newest. null if the writes are neither. */
   get base(): WriteBase | null {
-    return this.#writes === "doubted" || this.#writes === "late" ? this.#base : null;
+    return this.#writes === "doubted" || this.isLate ? this.#base : null;
   }
 
   on(event: Exclude<FileEvent, DoubtEvent>): void;

@@ -4,11 +4,14 @@
  *
  * A check is kept only if no earlier change touched its record. The others were already evaluated against the batch.
  */
+import { pushAll } from "#common/arrays.ts";
 import { byteText } from "#common/protocol/codec/byte-text.ts";
 import { COMMIT_ITEMS_MAX } from "#common/protocol/limits.ts";
-import type { Bump, Check } from "#common/protocol/messages.ts";
+import type { Bump, ChangedFile, Check } from "#common/protocol/messages.ts";
+import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
 import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, KEY_KIND_DENTRY } from "#common/protocol/model/record-keys.ts";
 import { type Change, emptyChange, type PlainPut } from "./change.ts";
+import { changedFilesOf } from "./changed-ranges.ts";
 
 const NONE: never[] = [];
 /** See nameOf. */
@@ -101,6 +104,8 @@ interface BufferedInode {
   /** Key prefixes whose records from before the batch are deleted. */
   gone: Uint8Array[];
   bumps: Bump[];
+  /** See ChangedFile. undefined: no byte changes. */
+  changed?: ByteRange[] | null;
 }
 
 /** A map key for a record of one inode. Half of all keys are attribute keys, which need no string allocation. */
@@ -160,12 +165,27 @@ export class BufferedChange {
     for (const put of puts) this.#setAction(this.#record(put.key), put);
     for (const bump of bumps) this.#inode(bump.ino).bumps.push(bump);
     this.items += bumps.length;
+    for (const file of changedFilesOf(change)) this.#addChanged(file);
     for (const number of leases) this.#leases.add(number);
     for (const number of numbers) {
       if (change.isAppend !== true) this.#onlyAppended.delete(number);
       else if (!this.numbers.has(number)) this.#onlyAppended.add(number);
       this.numbers.add(number);
     }
+  }
+
+  #addChanged({ ino, ranges }: ChangedFile): void {
+    const inode = this.#inode(ino);
+    // No other mount can have late writes in a new file.
+    if (inode.changed === null || inode.records.get(ATTRIBUTES)?.check?.kind === "absent") return;
+    inode.changed ??= [];
+    if (ranges === null) inode.changed = null;
+    else pushAll(inode.changed, ranges);
+  }
+
+  /** The files that existed before the batch, and whose bytes it changes. */
+  get changed(): ChangedFile[] {
+    return [...this.#inodes].flatMap(([ino, { changed }]) => (changed === undefined ? [] : { ino, ranges: changed }));
   }
 
   /** Whether all changes of the inode are O_APPEND writes. */
@@ -240,7 +260,7 @@ export class BufferedChange {
   }
 
   toChange(): Change {
-    const change = { ...emptyChange(), leases: [...this.#leases] };
+    const change = { ...emptyChange(), leases: [...this.#leases], changed: this.changed };
     for (const { records, gone, bumps } of this.#inodes.values()) {
       for (const { key, check, action } of records.values()) {
         if (check !== null) change.checks.push(check);

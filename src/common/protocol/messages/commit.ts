@@ -19,6 +19,7 @@ import {
 } from "../codec/fields.ts";
 import { ProtocolError } from "../errors.ts";
 import {
+  CHANGED_RANGES_MAX,
   COMMIT_CHUNKS_MAX,
   COMMIT_ITEMS_MAX,
   COMMIT_VALUES_MAX_BYTES,
@@ -27,7 +28,7 @@ import {
   RECORD_CHUNKS_MAX,
 } from "../limits.ts";
 import { receipts } from "./chunks.ts";
-import { chunkId, inode, namespace, someInodes } from "./common.ts";
+import { byteRange, chunkId, inode, namespace, someInodes } from "./common.ts";
 import { bundle, counters, key, link, nsec, recordOrNull, recordValue } from "./records.ts";
 
 export type Check =
@@ -116,6 +117,10 @@ export type Bump = TypeOf<typeof bump>;
 
 const inodes = list(inode, LEASE_INOS_MAX);
 
+const changedFile = struct({ ino: inode, ranges: nullable(list(byteRange, CHANGED_RANGES_MAX)) });
+/** The bytes of a file that a delta writes, zeroes or cuts off. `ranges` null: they are unknown. */
+export type ChangedFile = TypeOf<typeof changedFile>;
+
 const delta = struct({
   /** The delta's id rises within a session. A delta that was applied is not applied again. */
   id: count,
@@ -141,6 +146,11 @@ const delta = struct({
   isRelocation: optional(flag),
   /** The delta only updates access times, so other sessions get its records and keep their leases. It needs `isRelocation` to be set. */
   isAccess: optional(flag),
+  /**
+   * All files whose bytes the delta changes. null: there are some, and the client names them only after a refusal with "lapsed". Absent, as
+   * in protocol 13: unknown. It needs the optional fields before it to be set.
+   */
+  changed: optional(nullable(list(changedFile, COMMIT_ITEMS_MAX))),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
 export type Delta = TypeOf<typeof delta>;
@@ -150,6 +160,9 @@ function withinLimits(d: Delta): Delta {
   const items = d.checks.length + d.puts.length + d.deletes.length + d.deletePrefixes.length + d.bumps.length;
   let valueBytes = 0;
   let references = 0;
+  let ranges = 0;
+  for (const file of d.changed ?? []) ranges += file.ranges?.length ?? 0;
+  if (ranges > CHANGED_RANGES_MAX) throw new ProtocolError(`commit: ${ranges} changed ranges, at most ${CHANGED_RANGES_MAX} allowed`);
   for (const { value, chunks } of d.puts) {
     valueBytes += value.length;
     references += chunks.length;

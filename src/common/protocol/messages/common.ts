@@ -1,12 +1,19 @@
 /** Fields that the messages of several subjects share. */
-import { bad, bytes, type Codec, checkInteger, count, list, matching, text } from "../codec/fields.ts";
+import { bad, bytes, type Codec, checkInteger, count, list, mapped, matching, struct, text } from "../codec/fields.ts";
 import { ADDRESS_MAX_LENGTH, CHUNK_ID_BYTES, INO_MAX, LEASE_INOS_MAX, NAMESPACE_NAME_PATTERN, SESSION_ID_BYTES } from "../limits.ts";
+import type { ByteRange } from "../model/byte-ranges.ts";
 import { namespaceOf } from "../model/snapshots.ts";
 
 export function inode(value: unknown, what: string): number {
   return checkInteger(value, 1, INO_MAX, what);
 }
 
+function notEmpty(range: ByteRange): ByteRange {
+  if (range.start >= range.end) throw bad("end", range.end, "position after the start");
+  return range;
+}
+
+export const byteRange = mapped(struct({ start: count, end: count }), notEmpty, notEmpty);
 export const chunkId = bytes(CHUNK_ID_BYTES);
 export const sessionId = bytes(SESSION_ID_BYTES);
 /** An address is HOST:PORT. Only the length is checked here. */

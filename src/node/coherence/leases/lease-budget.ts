@@ -7,6 +7,7 @@
  */
 import { nodeCounts } from "#node/health/node-counts.ts";
 import { type ExclusiveHolder, SESSION_EXCLUSIVE_MAX } from "./exclusive-leases.ts";
+import { LapsedRanges } from "./lapsed-ranges.ts";
 import type { OpenerBudget } from "./openers.ts";
 
 /** The lease limit for each session, across namespaces: about 30 MiB of node memory. */
@@ -45,6 +46,7 @@ interface BudgetedNamespace extends Holding {
 export class LeaseBudget {
   used = 0;
   ranges = 0;
+  readonly lapsed = new LapsedRanges();
   readonly openers: OpenerBudget = { entries: 0 };
   /** The namespaces that have leases. They add and remove themselves. */
   readonly namespaces = new Set<BudgetedNamespace>();
