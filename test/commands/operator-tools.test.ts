@@ -19,7 +19,9 @@ test("doctor reports the available features, and a remedy for each missing one",
     text: expect.stringMatching(/^FUSE +ok: .*\n(.*\n)+storage node +ok: .* responds in [0-9.]+ ms\n$/),
   });
   const lines = (await run(KISEKI, [...args, "--json"])).stdout.trim().split("\n");
-  for (const { state, cure } of lines.map((line) => JSON.parse(line))) expect(cure === null).toBe(state === "well");
+  // The remedy for all missing features of the kernel is in the line of its version.
+  for (const { name, state, cure } of lines.map((line) => JSON.parse(line)))
+    expect(cure === null).toBe(state === "well" || name === "kernel feature");
   // In a root without /dev/fuse.
   const hidden = `mount -t tmpfs none /dev && exec "$0" doctor --cache-dir /tmp`;
   const without = await run("unshare", ["-m", "bash", "-c", hidden, KISEKI]);

@@ -18,7 +18,7 @@ test("doctor and the mount's log name each missing feature", async () => {
   expect(stdout).not.toContain("memfd_create");
   await lab.python(lab.mount.path, "os.listdir()");
   expect(lab.mount.log()).toMatch(
-    /"missing":\["FUSE_MAX_PAGES",.*"FUSE_NOTIFY_RESEND","FUSE_NOTIFY_STORE that zeroes the rest of a page","FUSE_ALLOW_IDMAP","FUSE_NO_OPEN_SUPPORT [^"]*"\]/,
+    /"missing":\["FUSE_MAX_PAGES",.*"FUSE_NOTIFY_RESEND","FUSE_NOTIFY_STORE that zeroes the rest of a page","FUSE_ALLOW_IDMAP",.*"FUSE_NO_OPEN_SUPPORT [^"]*","FUSE_HAS_SYNCFS"\]/,
   );
 });
 

@@ -11,6 +11,10 @@ import { fallbacksSchema } from "./mount-view.ts";
 /** The extended attribute with the report. Every file has it, and none lists it. */
 export const REPORT_XATTR = "system.kiseki.report";
 
+/** Whether sync(2) and syncfs(2) flush the mount. `obstacle` says why sync(2) does not. */
+const syncReachSchema = z.object({ sync: z.boolean(), syncfs: z.boolean(), obstacle: z.string().nullable() });
+export type SyncReach = z.infer<typeof syncReachSchema>;
+
 export const mountReportSchema = blockedCallsSchema.extend({
   problems: z.array(z.string()),
   warnings: z.array(z.string()),
@@ -24,6 +28,8 @@ export const mountReportSchema = blockedCallsSchema.extend({
   loss: z.string().nullable(),
   /** Whether the mount has unflushed data, once the node refuses its credentials. null: the node does not. */
   lockout: z.enum(["flushed", "unflushed"]).nullable(),
+  /** The default is for 0.10.0, which lacks the field. */
+  flushedBy: syncReachSchema.default({ sync: false, syncfs: false, obstacle: "its process is too old; run kiseki mount --replace" }),
   /** The mount's runtime entry, or null unless the mount's user or root asks. */
   entry: runtimeEntrySchema.nullable(),
 });

@@ -13,4 +13,6 @@ export const IS_OVER_AT = 0;
 export const LISTENER_AT = 4;
 /** The pid and start time of the mount process, from its start on: memory-header.ts. */
 export const PROCESS_AT = 8;
+/** The words that pass sync(2) to the mount process: sync/sync-words.ts. */
+export const SYNC_WORDS_AT = 32;
 export const END = { none: 0, well: 1, failed: 2 } as const;

@@ -1,6 +1,7 @@
 /**
  * The supervisor: a small process for each mount that holds /dev/fuse and the memory for a restart. When the mount process dies, requests
- * wait in the kernel while the supervisor starts a new one. It reads that memory only when it gives up.
+ * wait in the kernel while the supervisor starts a new one. It reads only that memory's header, until it gives up. It also passes the host's
+ * sync(2) to the mount (sync/sync-server.ts).
  *
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
@@ -17,6 +18,7 @@ import { ignoreSignals } from "#ffi/libc/ignore-signals.ts";
 import { signalParentsEnd } from "#ffi/libc/protect.ts";
 import { DEVICE_FD, END, IS_OVER_AT, LISTENER_AT, MEMORY_FD } from "./descriptors.ts";
 import { discardMemory, headerWord, isOver, lockAsSupervisor, noteProcess } from "./memory-header.ts";
+import { SyncServer } from "./sync/sync-server.ts";
 
 /** A process that has served this long resets the count of failures. */
 const WELL_MS = 1_000;
@@ -133,6 +135,7 @@ export class SupervisorProcess {
    * @param first resolves when the current mount process has exited
    */
   async run(first: Promise<void>): Promise<number> {
+    using _syncServer = this.#lock() ? SyncServer.ifWanted(this.#fds.memory) : null;
     await first;
     if (!this.#lock()) return ExitStatus.failure;
     let exitCode: number | null = null;

@@ -1,7 +1,7 @@
 /** A mount's control socket, metrics port and dashboard. */
 
 import type { ControlledCaches, ControlTarget } from "#client/control/control.ts";
-import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountReport, SyncReach } from "#client/control/mount-report.ts";
 import type { MountView } from "#client/control/mount-view.ts";
 import { type ControlServer, serveMetrics } from "#client/control/server.ts";
 import { collectStats } from "#client/control/stats.ts";
@@ -32,6 +32,7 @@ export interface MountControl {
 
 export interface ControlledMount extends Omit<ViewedMount, "identity"> {
   readonly caches: ControlledCaches;
+  readonly sync: { readonly reach: SyncReach };
 }
 
 /**
@@ -57,7 +58,13 @@ export function openMountControl(
   const report = async (uid: number): Promise<MountReport> => {
     await restoreFiles();
     return await reportOf(
-      { opened: mount, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() },
+      {
+        opened: mount,
+        allowOther: config.allowOther,
+        flushedBy: mount.sync.reach,
+        stats: target.stats,
+        activity: () => target.mount.activity(),
+      },
       uid,
     );
   };

@@ -2,7 +2,7 @@
 
 import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
 import { listSnapshots } from "#client/assembly/find-snapshot.ts";
-import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountReport, SyncReach } from "#client/control/mount-report.ts";
 import type { MountActivity } from "#client/control/mount-view.ts";
 import type { CacheStats } from "#client/control/stats.ts";
 import { describeLosses } from "#client/fs/journal/losses.ts";
@@ -23,12 +23,13 @@ const SNAPSHOT_DELETED = "the mounted snapshot was deleted, so only cached files
 export interface ReportedMount {
   readonly opened: BlockedMount & Pick<OpenedFilesystem, "volumes">;
   readonly allowOther: boolean;
+  readonly flushedBy: SyncReach;
   readonly stats: () => CacheStats;
   readonly activity: () => MountActivity;
 }
 
 /** The mount's report for the user `uid`. @throws FsError EACCES */
-export async function reportOf({ opened, allowOther, stats, activity }: ReportedMount, uid: number): Promise<MountReport> {
+export async function reportOf({ opened, allowOther, flushedBy, stats, activity }: ReportedMount, uid: number): Promise<MountReport> {
   const isAdministrator = uid === 0 || uid === process.getuid?.();
   // The kernel forwards this one request of any user.
   if (!isAdministrator && !allowOther) throw new FsError("EACCES");
@@ -46,6 +47,7 @@ export async function reportOf({ opened, allowOther, stats, activity }: Reported
     lostSince: cache.node.lostSince,
     loss: describeLosses(now.losses),
     lockout: lockoutOf(cache, now),
+    flushedBy,
     entry: isAdministrator ? ownRuntimeEntry() : null,
   };
 }

@@ -335,6 +335,7 @@ export const OPERATIONS: readonly Operation[] = [
     return vfs.releasedir(handle);
   }),
   empty("fsyncdir", ({ vfs, request }) => vfs.fsyncdir(request.ino)),
+  empty("syncfs", ({ syncfs }) => syncfs?.()),
 
   operation<StatFs>({
     name: "statfs",

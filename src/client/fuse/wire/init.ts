@@ -31,6 +31,7 @@ import {
   FUSE_PASSTHROUGH_FLAGS2,
   fuse_init_out_passthrough,
 } from "#ffi/libfuse3/passthrough.ts";
+import { FUSE_HAS_SYNCFS_FLAGS2 } from "#ffi/libfuse3/syncfs.ts";
 import { MAX_IO_BYTES } from "./requests.ts";
 
 /** Read-ahead, writeback and asynchronous direct requests in flight before the kernel blocks callers. The kernel's default is 12. */
@@ -111,6 +112,8 @@ export interface InitWishes {
   readonly extendedSetxattr: boolean;
   /** FUSE_ALLOW_IDMAP. The kernel then withholds the caller's ids from most requests, on every mount of the filesystem. */
   readonly allowIdmap: boolean;
+  /** FUSE_HAS_SYNCFS. The kernel offers it only if the host's root has opened the device. */
+  readonly syncfs: boolean;
 }
 
 /** The negotiated features. */
@@ -118,6 +121,7 @@ export interface InitOutcome {
   /** The enabled flags of fuse_init_out, or 0 if the reply could not be intercepted. */
   readonly flags: number;
   readonly passthrough: boolean;
+  readonly syncfs: boolean;
 }
 
 /** Flags that we add to the reply, in its two words. */
@@ -138,6 +142,7 @@ function extraFlags(kernel: Kernel, wishes: InitWishes): ExtraFlags {
     FUSE_PARALLEL_DIROPS | (kernel.has("killPrivileges") ? FUSE_HANDLE_KILLPRIV_V2 : 0) | (wishes.extendedSetxattr ? FUSE_SETXATTR_EXT : 0);
   const flags2 =
     (wishes.allowIdmap ? FUSE_ALLOW_IDMAP_FLAGS2 : 0) |
+    (wishes.syncfs && kernel.has("syncfs") ? FUSE_HAS_SYNCFS_FLAGS2 : 0) |
     (wishes.passthrough && kernel.has("passthrough") ? FUSE_PASSTHROUGH_FLAGS2 : 0) |
     (wishes.sharedMappings && kernel.has("directIoMappings") ? FUSE_DIRECT_IO_ALLOW_MMAP_FLAGS2 : 0);
   return flags2 === 0 ? { flags, flags2 } : { flags: flags | FUSE_INIT_EXT, flags2 };
@@ -153,7 +158,7 @@ export function replyToInit(fd: number, kernel: Kernel, wishes: InitWishes, proc
   const detour = openDetour(fd);
   if (detour === null) {
     process();
-    return { flags: 0, passthrough: false };
+    return { flags: 0, passthrough: false, syncfs: false };
   }
   using reply = new MappedMemory(REPLY_BUFFER_BYTES);
   let length: number;
@@ -173,7 +178,7 @@ export function replyToInit(fd: number, kernel: Kernel, wishes: InitWishes, proc
   if (outcome !== null && write(fd, reply.bytes.subarray(0, length)) === length) return outcome;
   const written = write(fd, plain);
   if (written !== length) throw new Error(`the kernel rejected the reply to INIT (${written})`);
-  return { flags: given, passthrough: false };
+  return { flags: given, passthrough: false, syncfs: false };
 }
 
 /** The flags in a reply; 0 when it has none: the kernel's first INIT may be for a newer major version. */
@@ -197,7 +202,7 @@ function addFlags(view: DataView, length: number, given: number, extra: ExtraFla
     view.setUint32(body + fuse_init_out.flags2, flags2 | extra.flags2, true);
     if (passthrough) view.setUint32(body + fuse_init_out_passthrough.max_stack_depth, MAX_STACK_DEPTH, true);
   }
-  return { flags, passthrough };
+  return { flags, passthrough, syncfs: isExtended && (extra.flags2 & FUSE_HAS_SYNCFS_FLAGS2) !== 0 };
 }
 
 interface Detour {

@@ -35,7 +35,9 @@ test("a limit hides newer features", () => {
     "FUSE_NOTIFY_RESEND",
     "FUSE_NOTIFY_STORE that zeroes the rest of a page",
     "FUSE_ALLOW_IDMAP",
+    "FUSE_SYNCFS for fuseblk filesystems",
     "FUSE_NO_OPEN_SUPPORT without the deadlock CVE-2025-68821",
+    "FUSE_HAS_SYNCFS",
   ]);
 });
 
