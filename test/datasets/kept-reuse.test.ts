@@ -117,6 +117,27 @@ test("[KEPT-12] nothing is taken from the pool of a deleted namespace, although 
   }
 });
 
+test("[KEPT-12] beside an old pool, changed small files are fetched together, and the others not at all", async () => {
+  const [files, fileBytes] = [600, 4_000];
+  const shared = sharedPath();
+  const staging = async (name: string): Promise<{ requests: number; part: number }> => {
+    const before = await site.recordRequests();
+    const part = await site.cost(() => site.keep(shared, `kiseki://default@${name}/small`), files * fileBytes);
+    return { requests: (await site.recordRequests()) - before, part };
+  };
+  const rewrite = (count: number): string =>
+    `mkdir -p small; head -c ${count * fileBytes} /dev/urandom | split -a 3 -b ${fileBytes} - small/`;
+  await snapshot("small-0", rewrite(files));
+  const empty = await staging("small-0");
+  for (const percent of [40, 100]) {
+    await snapshot(`small-${percent}`, rewrite((files * percent) / 100));
+    const { requests, part } = await staging(`small-${percent}`);
+    expect(requests).toBeWithin(1, empty.requests + 5);
+    expect(part).toBeWithin(percent / 100, percent / 100 + 0.25);
+    await expectWhole(shared, `small-${percent}`, "small");
+  }
+});
+
 longTest(
   "[KEPT-12] 1 % more of 10,000 files cost less than a twentieth, also under a limit that makes the staging list them twice",
   async () => {

@@ -3,7 +3,9 @@ import { expect } from "bun:test";
 import { chmodSync, closeSync, constants, openSync, readFileSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
+import { freePort } from "../support/free-port.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
 import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { filesBelow } from "../support/mount/l2.ts";
 import { DelayRelay } from "../support/node/delay-relay.ts";
@@ -40,15 +42,19 @@ export class KeptSite {
   /** A read-only grant for the namespace. */
   grant = "";
 
-  private constructor(node: TestNode, relay: DelayRelay) {
+  readonly #metricsPort: number;
+
+  private constructor(node: TestNode, relay: DelayRelay, metricsPort: number) {
+    this.#metricsPort = metricsPort;
     this.node = node;
     this.relay = relay;
   }
 
   /** The snapshots v1 and v2 have the same files. */
   static async start(...policy: string[]): Promise<KeptSite> {
-    const node = await TestNode.start();
-    const site = new KeptSite(node, await DelayRelay.open(node.addr));
+    const metricsPort = await freePort();
+    const node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
+    const site = new KeptSite(node, await DelayRelay.open(node.addr), metricsPort);
     await runOk("bash", ["-ec", CREATE], { cwd: site.original });
     await site.admin("sync", site.original, "kiseki://default/");
     for (const name of ["v1", "v2"]) await site.admin("snapshot", "create", "kiseki://default", name);
@@ -109,6 +115,12 @@ export class KeptSite {
     const before = this.relay.carriedBytes;
     await work();
     return (this.relay.carriedBytes - before) / datasetBytes;
+  }
+
+  /** The node's requests for records so far. */
+  async recordRequests(): Promise<number> {
+    const pattern = /^kiseki_node_request_duration_seconds_count\{.*operation="(?:get|list|range)"\} (.+)$/gm;
+    return (await scrape(this.#metricsPort)).matchAll(pattern).reduce((sum, [, count]) => sum + Number(count), 0);
   }
 
   /** The traffic of a job that stages nothing, and reads /train. */

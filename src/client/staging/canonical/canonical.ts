@@ -7,6 +7,7 @@ import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
 import { decodeRegion, type StoredMap } from "#client/fs/records/composition.ts";
 import { decodeDentry, decodeInode, type InodeAttributes, regionFits } from "#client/fs/records/inode-record.ts";
 import type { FileRef } from "#client/fs/shard/loaded.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { InodeBundle, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { dentryKey, inodeKey, inodePrefix, prefixEnd, regionKey } from "#common/protocol/model/record-keys.ts";
@@ -99,6 +100,20 @@ export class Canonical {
   list(dir: number, after: Uint8Array, limit: number, region0MaxBytes: number): Promise<ResponseOf<"list">> {
     const want = { lease: false, region0MaxBytes };
     return this.#ask("list", { ns: this.namespace, dir, after, limit, inodes: true, want, leaseDir: false });
+  }
+
+  /**
+   * Fetches the attributes and the first region of up to GET_KEYS_MAX / 2 inodes, in one request. An inode that does not exist has no
+   * attributes. Returns null if the records exceed a response.
+   */
+  async firstRegions(inos: readonly number[]): Promise<Pick<InodeBundle, "ino" | "attr" | "region0">[] | null> {
+    try {
+      const { records } = await this.#ask("get", { ns: this.namespace, keys: inos.flatMap((ino) => [inodeKey(ino), regionKey(ino, 0)]) });
+      return inos.map((ino, i) => ({ ino, attr: records[2 * i] ?? null, region0: records[2 * i + 1] ?? null }));
+    } catch (error) {
+      if (error instanceof NodeError && error.code === "bad_request") return null;
+      throw error;
+    }
   }
 
   /** Fetches all records of an inode, and retries if it changed between responses. */

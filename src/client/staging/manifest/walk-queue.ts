@@ -14,6 +14,8 @@ export interface WalkItems {
   link: { ino: number; target: string; path: string };
   /** An inode whose records must be fetched individually. */
   inode: { ino: number };
+  /** A file whose only missing record is its first region. `size` is the file's. */
+  file: { ino: number; size: number };
 }
 
 export class WalkQueue {
@@ -31,12 +33,12 @@ export class WalkQueue {
   }
 
   hasInode(ino: number): boolean {
-    return this.#tables.get("SELECT 1 FROM queue WHERE kind = 'inode' AND ino = ?", ino) !== null;
+    return this.#tables.get("SELECT 1 FROM queue WHERE kind IN ('inode', 'file') AND ino = ?", ino) !== null;
   }
 
   /** Removes and returns some items; none if there are no more. */
-  take<Kind extends keyof WalkItems>(kind: Kind): WalkItems[Kind][] {
-    const rows = this.#rows.all("SELECT * FROM queue WHERE kind = ? ORDER BY ino, hash LIMIT ?", kind, SCAN_ROWS);
+  take<Kind extends keyof WalkItems>(kind: Kind, limit = SCAN_ROWS): WalkItems[Kind][] {
+    const rows = this.#rows.all("SELECT * FROM queue WHERE kind = ? ORDER BY ino, hash LIMIT ?", kind, limit);
     const last = rows.at(-1);
     if (last !== undefined) this.#tables.run("DELETE FROM queue WHERE kind = ? AND (ino, hash) <= (?, ?)", kind, last.ino, last.hash);
     return rows.map(({ item }) => JSON.parse(item) as WalkItems[Kind]);
