@@ -1,15 +1,19 @@
 /** The part of `kiseki scrub` that deletes kept pools. */
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { evict, expire, isDue } from "#client/cache/kept/kept-deletion.ts";
-import { KeptDirectory, type KeptEntry, type KeptTtl } from "#client/cache/kept/kept-directory.ts";
+import { evict, expire, isDue, type TtlOf } from "#client/cache/kept/kept-deletion.ts";
+import { KeptDirectory, type KeptEntry } from "#client/cache/kept/kept-directory.ts";
+import { extendTtl, type KeptTtl, recordedTtlMs, ttlForJobMs } from "#client/cache/kept/kept-ttl.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
 import { KEPT_BUILD } from "#client/cache/pool/cache-directory.ts";
 import { writableBytesAt } from "#client/cache/pool/space.ts";
 import { pushAll } from "#common/arrays.ts";
-import { optionLayers } from "#common/config/config-file.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { configuredOption, optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
+import { expandHome, ownUserName } from "#common/config/syntax/accounts.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
+import { discard } from "#common/discard.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { keptOriginText, keptPoolJson } from "../shared/output/kept-pools.ts";
@@ -43,7 +47,7 @@ export async function scrubKeptDirectories(limits: KeptLimits, options: ScrubCom
   if (options.cacheShared) return await scrubNamed(resolve(options.cacheShared), limits, options);
   using opened = new DisposableStack();
   for (const own of await ownDirectories(new GivenOptions(optionLayers()).path("cache_shared"), opened))
-    await scrubKept(own, limits, options);
+    await scrubKept(own, limits, options, false);
   if (process.geteuid?.() !== 0) return;
   const { cacheSharedTtl, makeSpace } = options;
   const flags = [
@@ -59,10 +63,9 @@ export async function scrubKeptDirectories(limits: KeptLimits, options: ScrubCom
 }
 
 async function scrubNamed(path: string, limits: KeptLimits, options: ScrubCommandOptions): Promise<void> {
-  // Root's own settings say nothing about a user's pools.
-  const isGiven = becomeOwner(path, options.owner) ? options.cacheSharedTtl !== undefined : limits.ttl.isGiven;
+  const isForUser = becomeOwner(path, options.owner);
   using directory = await KeptDirectory.existing(path);
-  if (directory !== null) await scrubKept(directory, { ...limits, ttl: { ...limits.ttl, isGiven } }, options);
+  if (directory !== null) await scrubKept(directory, limits, options, isForUser);
   else if (options.owner !== undefined) return;
   else if (existsSync(join(path, KEPT_BUILD)))
     throw new CommandError(
@@ -72,13 +75,47 @@ async function scrubNamed(path: string, limits: KeptLimits, options: ScrubComman
   else if (options.json !== true && options.watch === undefined) process.stdout.write(`${printable(path)}: nothing to scrub\n`);
 }
 
-async function scrubKept(directory: KeptDirectory, { ttl, wantedBytes }: KeptLimits, options: ScrubCommandOptions): Promise<void> {
+/** The cache_shared_ttl in the config.toml of the user that this process has become; null if it has none, infinite if it is unreadable. */
+function usersTtlMs(): number | null {
+  try {
+    return new GivenOptions([configuredOption("cache_shared_ttl", [expandHome(`~${ownUserName()}/.config/kiseki`)])]).read(
+      "cache_shared_ttl",
+    );
+  } catch (error) {
+    if (error instanceof ConfigError) return Number.POSITIVE_INFINITY;
+    throw error;
+  }
+}
+
+/** Root's own settings say nothing about a user's pools, so it deletes one only if it knows the user's time. */
+function ttlForRoot(directory: KeptDirectory, siteMs: number): TtlOf {
+  let configured: { readonly ms: number | null } | undefined;
+  return async ({ path, lastUseMs }) => {
+    const recordedMs = await recordedTtlMs(directory, path, siteMs);
+    const leastMs = recordedMs ?? siteMs;
+    // The timer runs every minute, and must not keep the users' home directories mounted.
+    if (Date.now() - lastUseMs < leastMs) return leastMs;
+    configured ??= { ms: usersTtlMs() };
+    return Math.max(leastMs, configured.ms ?? recordedMs ?? Number.POSITIVE_INFINITY);
+  };
+}
+
+/** `isForUser`: root has become the directory's owner. */
+async function scrubKept(
+  directory: KeptDirectory,
+  { ttl, wantedBytes }: KeptLimits,
+  options: ScrubCommandOptions,
+  isForUser: boolean,
+): Promise<void> {
   const dryRun = options.dryRun === true;
-  const ttlMs = await directory.ttlMs(ttl);
-  // A longer time in Slurm's settings must reach root's timer before the next staging. The flag holds for one command.
-  const isRaised = options.cacheSharedTtl === undefined && ttlMs > (await directory.ttlMs({ ms: KEPT_TTL_MS, isGiven: false }));
-  if (ttl.isGiven && isRaised && !dryRun) await directory.recordTtl(ttlMs);
-  const pools = dryRun ? (await directory.list()).filter((entry) => isDue(entry, ttlMs)) : await expire(directory, ttlMs);
+  const hasFlag = options.cacheSharedTtl !== undefined;
+  const ownTtl: TtlOf = async ({ path }) => (ttl.isGiven ? ttl.ms : await ttlForJobMs(directory, path, ttl));
+  const ttlOf = isForUser && !hasFlag ? ttlForRoot(directory, ttl.ms) : ownTtl;
+  const pools: KeptEntry[] = dryRun ? [] : await expire(directory, ttlOf);
+  if (dryRun) for (const entry of await directory.list()) if (await isDue(entry, ttlOf)) pools.push(entry);
+  // A longer time in Slurm's settings must reach root's timer before a pool's next job. The flag holds for one command.
+  if (ttl.isGiven && !(hasFlag || isForUser || dryRun))
+    for (const { path } of await directory.list()) await extendTtl(directory, path, ttl).catch(discard);
   const missingBytes = wantedBytes === 0 ? 0 : wantedBytes - (await writableBytesAt(directory.path));
   if (missingBytes > 0) pushAll(pools, await evict(directory, missingBytes));
   const line = (entry: KeptEntry): string =>

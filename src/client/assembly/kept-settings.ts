@@ -22,7 +22,9 @@ export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | 
   const { snapshot } = config;
   const [address] = namespaces === "all" || namespaces.length > 1 ? [] : namespaces;
   if (config.cacheShared == null) return null;
-  if (address === undefined && credentials.grant !== undefined) {
+  // A live tree keeps no pool, whichever of its namespaces is chosen.
+  const mayShowSnapshot = snapshot !== null || credentials.grant?.namespaces.some((granted) => granted.snapshot !== null) === true;
+  if (address === undefined && credentials.grant !== undefined && mayShowSnapshot) {
     const message = "cache_shared is not used, because the mount shows several namespaces; choose one of the grant with --namespace";
     log.warn({}, message);
     warnAtStartup(message);

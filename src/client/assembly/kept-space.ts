@@ -3,6 +3,7 @@ import { readdir, stat } from "node:fs/promises";
 import { KEPT_ID_PATTERN } from "#client/cache/kept/kept-directory.ts";
 import { knownPaths } from "#client/cache/kept/own-directories.ts";
 import { writableBytesAt } from "#client/cache/pool/space.ts";
+import { KEPT_TTL_MAX_MS } from "#common/config/mount-config.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import type { ClientJob } from "./client-job.ts";
 
@@ -20,8 +21,7 @@ export function keptPoolEvictor({ config, log }: ClientJob, poolPath: string): (
     const { dev } = await stat(poolPath);
     for (const path of await knownPaths(config.cacheShared ?? null)) {
       if (!(await hasOwnPools(path, dev))) continue;
-      const ttl = path === config.cacheShared && config.isCacheSharedTtlGiven === true ? config.cacheSharedTtlMs : null;
-      const pools = await makeSpace(path, Math.max(1, bytes + (await writableBytesAt(poolPath))), ttl ?? null);
+      const pools = await makeSpace(path, Math.max(1, bytes + (await writableBytesAt(poolPath))));
       retryAtMs = pools === 0 ? performance.now() + RETRY_MS : 0;
       if (pools === 0) continue;
       log.info({ pools }, "deleted unused kept pools for their space");
@@ -39,9 +39,10 @@ async function hasOwnPools(path: string, dev: number): Promise<boolean> {
 }
 
 /** Resolves to the number of deleted pools. */
-async function makeSpace(path: string, bytes: number, ttlMs: number | null): Promise<number> {
+async function makeSpace(path: string, bytes: number): Promise<number> {
   const { command, argv0 } = sameProgram();
-  const words = [`--cache-shared=${path}`, `--make-space=${bytes}`, ...(ttlMs === null ? [] : [`--cache-shared-ttl=${ttlMs}ms`])];
+  // The command would otherwise apply this job's cache_shared_ttl to the pools of all jobs.
+  const words = [`--cache-shared=${path}`, `--make-space=${bytes}`, `--cache-shared-ttl=${KEPT_TTL_MAX_MS}ms`];
   const child = Bun.spawn([...command, "scrub", "--json", ...words], { argv0, cwd: "/", stdio: ["ignore", "pipe", "ignore"] });
   child.unref();
   const output = await new Response(child.stdout).text();

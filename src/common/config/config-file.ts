@@ -101,8 +101,8 @@ export function directoryTemplates(name: "cache_dir" | "cache_shared"): string[]
 }
 
 /** A layer with one option from the strongest file that has it. The files' other keys are not validated. @throws ConfigError */
-export function configuredOption(name: MountOptionName): Layer {
-  for (const directory of configDirectories()) {
+export function configuredOption(name: MountOptionName, directories = configDirectories()): Layer {
+  for (const directory of directories) {
     const path = join(directory, "config.toml");
     const entry = entriesIn(path).find(([key]) => key.replaceAll("-", "_") === name);
     if (entry !== undefined) return [optionOf(path, ...entry)];

@@ -33,18 +33,22 @@ interface Candidate {
   readonly path: string;
 }
 
+/** How long a pool may stay unused, in milliseconds: see kept-ttl.ts. */
+export type TtlOf = (entry: KeptEntry) => Promise<number>;
+
 /** Whether expire() deletes the pool. */
-export function isDue({ users, state, lastUseMs }: KeptEntry, ttlMs: number): boolean {
-  return users.length === 0 && (state === "corrupt" || Date.now() - lastUseMs >= ttlMs);
+export async function isDue(entry: KeptEntry, ttlOf: TtlOf): Promise<boolean> {
+  const { users, state, lastUseMs } = entry;
+  return users.length === 0 && (state === "corrupt" || Date.now() - lastUseMs >= (await ttlOf(entry)));
 }
 
 /** Also deletes what crashes have left. Resolves to the deleted pools. */
-export async function expire(directory: KeptDirectory, ttlMs: number): Promise<KeptEntry[]> {
+export async function expire(directory: KeptDirectory, ttlOf: TtlOf): Promise<KeptEntry[]> {
   const deleted: KeptEntry[] = [];
   for (const entry of await directory.list()) {
     // Other users cannot record their use.
     if (entry.users.length > 0) await noteUse(entry.path);
-    else if (isDue(entry, ttlMs) && (await deleteUnused(directory, entry.path)).length === 0) deleted.push(entry);
+    else if ((await isDue(entry, ttlOf)) && (await deleteUnused(directory, entry.path)).length === 0) deleted.push(entry);
   }
   await directory.build.withNodeLock(() => deleteLeftovers(directory));
   await purge(directory);

@@ -6,12 +6,11 @@
  *         <id>.report      see kept-health.ts
  *         build/           an ordinary cache directory with the pools that are being filled, and their locks (staging/kept/dataset-lock.ts)
  *             .deleted/    the pools that are being deleted: kept-deletion.ts
- *             ttl          the last cache_shared_ttl that was given for this directory, in milliseconds
  *
  * A pool enters and leaves the directory by a rename under build/node.lock.
  */
 import { constants, existsSync, readdirSync, renameSync } from "node:fs";
-import { chmod, lstat, mkdir, readdir, readlink, realpath, rename, rm, stat, symlink, writeFile } from "node:fs/promises";
+import { chmod, lstat, mkdir, readdir, realpath, rm, stat, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf } from "#common/code-of.ts";
 import { syncPathInBackground } from "#common/process/replace-file.ts";
@@ -29,8 +28,6 @@ import { holdersOf, lastUseMs, usersOf } from "./kept-users.ts";
 
 export { KEPT_ID_PATTERN };
 
-/** A symbolic link, which needs no free block and is replaced at once. */
-const TTL_LINK = "ttl";
 const GROUP_OR_OTHERS_READ = constants.S_IRGRP | constants.S_IROTH;
 
 /** "unfinished": it is being staged, or the next staging resumes it. "unknown": it is of another format. */
@@ -46,13 +43,6 @@ export interface KeptEntry {
   readonly bytes: number;
   readonly lastUseMs: number;
   readonly users: readonly string[];
-}
-
-/** cache_shared_ttl, as one process has it. */
-export interface KeptTtl {
-  readonly ms: number;
-  /** False for the default and for the site's config.toml, which yield to the time that was given for a directory. */
-  readonly isGiven: boolean;
 }
 
 export class KeptDirectory implements Disposable {
@@ -178,27 +168,6 @@ export class KeptDirectory implements Disposable {
     });
     await syncPathInBackground(this.path);
     return isPublished ? path : null;
-  }
-
-  /** How long an unused pool stays, for a process with this setting. */
-  async ttlMs({ ms, isGiven }: KeptTtl): Promise<number> {
-    return isGiven ? ms : ((await this.#recordedTtlMs()) ?? ms);
-  }
-
-  async #recordedTtlMs(): Promise<number | null> {
-    const text = await readlink(join(this.build.path, TTL_LINK)).catch((error) =>
-      codeOf(error) === "ENOENT" ? "" : Promise.reject(error),
-    );
-    return /^\d+$/.test(text) ? Number(text) : null;
-  }
-
-  /** Records a time for the processes that are given none, such as the scrub of root's timer. */
-  async recordTtl(ms: number): Promise<void> {
-    const rounded = Math.round(ms);
-    if ((await this.#recordedTtlMs()) === rounded) return;
-    const next = join(this.build.path, `${TTL_LINK}.${crypto.randomUUID()}`);
-    await symlink(String(rounded), next);
-    await rename(next, join(this.build.path, TTL_LINK));
   }
 
   [Symbol.dispose](): void {

@@ -6,6 +6,7 @@
  *     staging/     its manifest          files/    its packs
  *     reserved     its size: space.ts
  *     use.lock    lent.lock    jobs/     its users: kept-users.ts
+ *     ttl.*        how long it stays unused: kept-ttl.ts
  *     corrupt      exists once its owner has found it corrupt
  *
  * A release ignores the pools of a format that it does not know, but evicts and deletes them. So every format has the record's `format`,

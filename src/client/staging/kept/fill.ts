@@ -13,6 +13,7 @@ import type { KeptDirectory } from "#client/cache/kept/kept-directory.ts";
 import { partsOf } from "#client/cache/kept/kept-health.ts";
 import { isPool } from "#client/cache/kept/kept-proof.ts";
 import { currentBoot, isFrom, KEPT_FORMAT, type Origin, RECORD_FILE } from "#client/cache/kept/kept-record.ts";
+import { recordFirstTtl } from "#client/cache/kept/kept-ttl.ts";
 import { createLocks, PoolHold } from "#client/cache/kept/kept-users.ts";
 import { LAYOUT_BYTES, Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
 import { POOL_KEY_FILE } from "#client/cache/pool/pool-key.ts";
@@ -86,6 +87,7 @@ export class Fill {
     let isHopeless = false;
     let hold: PoolHold | null = null;
     try {
+      await recordFirstTtl(pool.path, this.#options.settings.ttl);
       const totals = await this.#stage(pool, isResumed);
       const content = { ...totals, parts: await partsOf(pool.path, signal) };
       // Another staging could otherwise evict the pool as soon as it is published.

@@ -1,7 +1,7 @@
 /** The parts of a client that kept pools use. */
 import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
-import type { KeptTtl } from "#client/cache/kept/kept-directory.ts";
 import type { Origin } from "#client/cache/kept/kept-record.ts";
+import type { KeptTtl } from "#client/cache/kept/kept-ttl.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { KeyRing } from "#client/crypto/key-ring.ts";
