@@ -38,7 +38,7 @@ async function ask(mountpoint: string | undefined, { dataAddr, ...options }: Quo
   return await withNode({ ...options, dataAddr }, fetchQuota);
 }
 
-function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNamespace = [] }: Quota): string[] {
+function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, unreachable, perNamespace = [] }: Quota): string[] {
   const row = (name: string, { used, limit }: Quota["bytes"], text: (value: number) => string): Row => [
     name,
     text(used),
@@ -50,13 +50,17 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
   // A tenant can have a namespace for each user, so a list of several omits their rows of 0 B.
   const usedPartRows: typeof partRows = (where, retained) =>
     perNamespace.length > 1 && retained?.bytes === 0 ? [] : partRows(where, retained);
+  const unreachableRows = (value: number | undefined, text: (value: number) => string): Row[] =>
+    value === undefined || value === 0 ? [] : [["  for unreachable mounts", text(value), "-", "-"]];
   const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
     row("bytes", bytes, humanBytes),
     ...partRows("in snapshots", snapshots),
     ...partRows("in the trash", trash),
+    ...unreachableRows(unreachable?.bytes, humanBytes),
     row("files and directories", inodes, humanCount),
+    ...unreachableRows(unreachable?.inodes, humanCount),
     row("namespaces", namespaces, humanCount),
     ...perNamespace.flatMap((of): Row[] => [
       ...(of.bytes === null
@@ -65,8 +69,10 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
             row(`${of.namespace}: bytes`, of.bytes, humanBytes),
             ...usedPartRows(of.excludesSnapshots === true ? "plus snapshots" : "in snapshots", of.snapshots),
             ...usedPartRows("in the trash", trashOf(of.namespace)),
+            ...unreachableRows(of.unreachable?.bytes, humanBytes),
           ]),
       row(`${of.namespace}: files and directories`, of.inodes, humanCount),
+      ...unreachableRows(of.unreachable?.inodes, humanCount),
     ]),
   ]);
 }

@@ -118,12 +118,16 @@ export type FileInfo = z.infer<typeof fileInfoSchema>;
 const limitSchema = z.object({ used: count, limit: count.nullable() });
 /** The bytes that deleting all snapshots would free. null: the node is still counting. */
 const snapshotsSchema = z.object({ bytes: count.nullable() }).optional();
+/** The used space that only unreachable mounts keep, and that a writer gets when it needs it. It is absent if there is none. */
+const unreachableSchema = z.object({ bytes: count, inodes: count }).optional();
+
 export const quotaSchema = z.object({
   tenant: z.string(),
   bytes: limitSchema,
   inodes: limitSchema,
   namespaces: limitSchema,
   snapshots: snapshotsSchema,
+  unreachable: unreachableSchema,
   /** The content of the deleted files in the mounted namespaces. null: it is still being counted. Only a mount can read it. */
   trash: z
     .object({ bytes: count.nullable(), perNamespace: z.array(z.object({ namespace: z.string(), bytes: count.nullable() })) })
@@ -136,6 +140,7 @@ export const quotaSchema = z.object({
         bytes: limitSchema.nullable(),
         inodes: limitSchema,
         snapshots: snapshotsSchema,
+        unreachable: unreachableSchema,
         /** Whether `snapshots` is no part of `bytes`, as for a Kubernetes volume. */
         excludesSnapshots: z.boolean().optional(),
       }),

@@ -14,6 +14,7 @@ import type { NodeStorage, StorageNodeOptions } from "#node/node-storage.ts";
 import { Protection } from "#node/recovery/protection.ts";
 import { SpareSpace } from "#node/space/spare-space.ts";
 import type { AccessPart } from "./access.ts";
+import type { TenantsPart } from "./tenants.ts";
 
 /** The control socket gets these functions from the node's other parts. */
 type ControlSources = Pick<ControlledNode, "address" | "recallBuffered" | "status">;
@@ -32,7 +33,7 @@ export class MaintenancePart {
   /** Resolves when the deletion of shredded tenants' data has ended. */
   #removal: Promise<void> = Promise.resolve();
 
-  constructor(options: StorageNodeOptions, storage: NodeStorage, { grantRegistry }: AccessPart) {
+  constructor(options: StorageNodeOptions, storage: NodeStorage, { grantRegistry }: AccessPart, { sessions }: TenantsPart) {
     const { directory, database, revoked, records, member, engine, tenants, limits, reserve, safeguards } = storage;
     const { logger, metadataBackupIntervalMs: backupIntervalMs } = options;
     const { findings } = member;
@@ -57,7 +58,7 @@ export class MaintenancePart {
       safeguards,
       findings,
     );
-    this.spare = new SpareSpace(tenants, this.collector);
+    this.spare = new SpareSpace(tenants, this.collector, sessions.silentSpace);
     this.protection = new Protection({
       safeguards,
       reserve,

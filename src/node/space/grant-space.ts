@@ -85,8 +85,15 @@ export class GrantSpace {
     if (this.#boundBytes === Number.POSITIVE_INFINITY) return this.#boundBytes;
     const freeBytes = this.#freeBytes() - this.#allowedBytes;
     if (neededBytes > Math.max(0, freeBytes) && this.#allowedBytes > 0) return this.#recallAllowances();
+    if (neededBytes > Math.max(0, freeBytes)) this.#noteRefusal(neededBytes);
     const aheadBytes = (freeBytes - CREDIT_SLACK_BYTES / 2) * CREDIT_AHEAD_PART;
     return Math.floor(Math.max(0, Math.min(freeBytes, Math.max(neededBytes, aheadBytes))));
+  }
+
+  /** The uploads of the grant's silent sessions give way, unless the request is too large even without them. */
+  #noteRefusal(neededBytes: number): void {
+    const ownBytes = this.#tenant.space.credits.of(this.#session) + this.#tenant.holds.chargedBytes(this.#session);
+    if (ownBytes + neededBytes <= this.#boundBytes) this.#grant.refusedAtMs = performance.now();
   }
 
   /** See UploadBound. Counts an upload until its hold ends. @throws NodeError "over_quota" */
@@ -102,6 +109,7 @@ export class GrantSpace {
       const allowedBytes = isAllowed ? 0 : this.#allowedBytes;
       if (added > credit && added - credit > this.#freeBytes() - allowedBytes + UPLOAD_SLACK_BYTES) {
         if (allowedBytes > 0) return this.#recallAllowances();
+        this.#noteRefusal(added - credit);
         throw new NodeError("over_quota", "the grant's uncommitted uploads exceed the quotas of its namespaces");
       }
       // A hold keeps an existing chunk from garbage collection, so it uses credit like a new one.

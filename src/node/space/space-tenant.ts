@@ -7,6 +7,7 @@ import type { SpaceAccount } from "./space-account.ts";
 import type { SpaceNamespace } from "./space-namespaces.ts";
 
 export interface SpaceTenant {
+  readonly name: string;
   readonly chunks: ChunkStore;
   readonly holds: ChunkHolds;
   readonly replaced: ReplacedChunks;

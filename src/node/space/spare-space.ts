@@ -5,7 +5,7 @@
  * - Its loans and its garbage together take only a share of the free space (spare-share.ts). For more, it waits for garbage collection.
  * - A tenant's quota leaves that garbage out, because a backup can delay its collection for hours.
  * - A write that is refused all the same recalls the space, and waits for it. It also waits for any garbage that only the metadata
- *   backup has kept.
+ *   backup has kept, and for the space of silent sessions (coherence/sessions/silent-space.ts).
  *
  * A loan only paces the work, and reserves nothing: the copies pass space-account.ts like any upload. So a restart may forget the loans.
  */
@@ -37,7 +37,14 @@ interface Collector {
   readonly isHeld: boolean;
   readonly isHeldByBackup: boolean;
   awaitsBackup(tenant: SpaceTenant): boolean;
+  hasCollected(tenant: SpaceTenant, atMs: number): boolean;
   hurry(tenant: SpaceTenant): void;
+}
+
+/** Implemented by SilentSpace. */
+interface SilentSessions {
+  recall(tenant: string): Promise<boolean>;
+  freedAtMs(tenant: string): number;
 }
 
 /** All times in this file are those of performance.now(). */
@@ -62,11 +69,13 @@ const bytesOf = (loans: readonly Loan[]): number => loans.reduce((sum, { bytes }
 export class SpareSpace {
   readonly #tenants: ReadonlyMap<string, SpaceTenant>;
   readonly #collector: Collector;
+  readonly #silent: SilentSessions;
   readonly #work = new WeakMap<SpaceTenant, Work>();
   /** When background work in a namespace last asked for a loan, or returned one. */
   readonly #askedAtMs = new WeakMap<SpaceNamespace, number>();
 
-  constructor(tenants: ReadonlyMap<string, SpaceTenant>, collector: Collector) {
+  constructor(tenants: ReadonlyMap<string, SpaceTenant>, collector: Collector, silent: SilentSessions) {
+    this.#silent = silent;
     this.#tenants = tenants;
     this.#collector = collector;
   }
@@ -98,9 +107,11 @@ export class SpareSpace {
   }
 
   /** See the message `spareRecall`. @returns whether space is about to come back */
-  recall(tenant: SpaceTenant, session: Session, { ns, overQuota }: RequestOf<"spareRecall">): boolean {
-    if (overQuota && this.#isFullByItself(tenant, ns)) return false;
-    return (overQuota ? [tenant] : this.#onDiskOf(tenant)).map((one) => this.#recallFrom(one, session)).includes(true);
+  async recall(tenant: SpaceTenant, session: Session, { ns, overQuota }: RequestOf<"spareRecall">): Promise<boolean> {
+    const tenants = overQuota ? [tenant] : this.#onDiskOf(tenant);
+    const isFreeing = (await Promise.all(tenants.map(({ name }) => this.#silent.recall(name)))).includes(true);
+    if (overQuota && this.#isFullByItself(tenant, ns)) return isFreeing;
+    return tenants.map((one) => this.#recallFrom(one, session)).includes(true) || isFreeing;
   }
 
   /** Whether the namespace's own quota has refused a write, and it has no background work. The work of others cannot return such space. */
@@ -114,7 +125,9 @@ export class SpareSpace {
   #recallFrom(tenant: SpaceTenant, session: Session): boolean {
     const [work, nowMs] = [this.#workOf(tenant), performance.now()];
     const hasDiscarded = tenant.holds.hasLoose && nowMs < work.settledAtMs + DISCARDED_MS;
-    const hasGarbage = tenant.replaced.garbageBytes > 0 || hasDiscarded || this.#collector.awaitsBackup(tenant);
+    const freedAtMs = this.#silent.freedAtMs(tenant.name);
+    const hasFreed = nowMs < freedAtMs + DISCARDED_MS && !this.#collector.hasCollected(tenant, freedAtMs);
+    const hasGarbage = tenant.replaced.garbageBytes > 0 || hasDiscarded || hasFreed || this.#collector.awaitsBackup(tenant);
     const isCollectable = hasGarbage && !this.#collector.isHeld;
     if (work.loans.length === 0 && nowMs >= work.settledAtMs && !isCollectable) return false;
     const firstMs = work.recall !== null && nowMs - work.recall.lastMs < RECALL_MAX_MS ? work.recall.firstMs : nowMs;

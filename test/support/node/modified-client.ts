@@ -31,6 +31,7 @@ export const HARMLESS: readonly string[] = [
   "policyGet",
   "rangeClaim",
   "rangeRelease",
+  "silentUsage",
   "snapshotUsage",
 ];
 

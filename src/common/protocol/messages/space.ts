@@ -1,6 +1,6 @@
 /** Free space, quotas, credits and garbage collection. */
-import { type Codec, count, flag, inline, integer, oneOf, operation, optional, struct, type TypeOf } from "../codec/fields.ts";
-import { CHUNK_PARTS } from "../limits.ts";
+import { type Codec, count, flag, inline, integer, list, oneOf, operation, optional, struct, type TypeOf } from "../codec/fields.ts";
+import { CHUNK_PARTS, NAMESPACES_MAX } from "../limits.ts";
 import { QUOTA_SCOPES } from "../model/volumes.ts";
 import { countOrNone, namespace } from "./common.ts";
 
@@ -81,6 +81,15 @@ export const SPACE_OPS = {
     { ns: namespace, loan: count, bytes: count, needed: count },
     { granted: count, obstacle: oneOf(SPARE_OBSTACLES) },
   ),
-  /** A write was refused, so background work must return its space. While `isPending`, the write should wait and try again. */
+  /**
+   * The used space that only unreachable mounts keep: their deleted open files, in each namespace that has any, and for the tenant also their
+   * uncommitted chunks. Since protocol 14.
+   */
+  silentUsage: operation(
+    156,
+    {},
+    { bytes: count, inodes: count, namespaces: list(struct({ ns: namespace, bytes: count, inodes: count }), NAMESPACES_MAX) },
+  ),
+  /** A write was refused, so background work and silent sessions must return their space. While `isPending`, the write should wait and try again. */
   spareRecall: operation(153, { ns: namespace, overQuota: flag }, { isPending: flag }),
 };

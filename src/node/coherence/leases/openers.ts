@@ -63,6 +63,23 @@ export class Openers<Holder> {
     return [...this.#entries].flatMap(([holder, { held }]) => (held.has(ino) ? [holder] : []));
   }
 
+  /** Those of `inos` that each session may have open. */
+  among(inos: ReadonlySet<number>): Map<Holder, Set<number>> {
+    const found = new Map<Holder, Set<number>>();
+    for (const [holder, { held, former, recalled }] of this.#entries) {
+      const open = inos.intersection(held).union(inos.intersection(former)).union(inos.intersection(recalled));
+      if (open.size > 0) found.set(holder, open);
+    }
+    return found;
+  }
+
+  /** The session no longer keeps these files, whether or not it has them open. */
+  forget(holder: Holder, inos: Iterable<number>): void {
+    this.#change(holder, ({ held, former, recalled }) => {
+      for (const ino of inos) for (const entries of [held, former, recalled]) entries.delete(ino);
+    });
+  }
+
   hold(holder: Holder, inos: readonly number[]): void {
     const add = ({ held }: Entries, free: number): void => {
       for (const ino of inos.slice(0, free)) held.add(ino);

@@ -22,7 +22,8 @@ import {
   prefixEnd,
   regionPrefix,
 } from "#common/protocol/model/record-keys.ts";
-import type { CommitOutcome, CommitRequest, Shard } from "#node/metadata/engine.ts";
+import type { CommitOutcome, CommitRequest, RangeResponse, Shard } from "#node/metadata/engine.ts";
+import { incremented } from "#node/metadata/tables/reads.ts";
 import type { NamespaceLeases } from "../leases/leases.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Mounts } from "./mounts.ts";
@@ -53,7 +54,8 @@ export class UnlinkedFiles {
   /** Files whose last leases are being recalled, in order to free them. */
   #freeing: ReadonlySet<number> = new Set();
   #loading: Promise<void> | null = null;
-  #isRunning = false;
+  /** The work on the candidates, or null if there is none. */
+  #running: Promise<void> | null = null;
   /** Delta ids of the node: above those of every earlier run. */
   #nextId = Date.now() * 1_000;
   readonly #pendingIds = new Set<number>();
@@ -64,7 +66,7 @@ export class UnlinkedFiles {
 
   /** Returns false while the inode is being deleted or freed. */
   mayLease(ino: number): boolean {
-    this.#load();
+    void this.#load();
     return !this.#deleting.has(ino) && !this.#freeing.has(ino);
   }
 
@@ -79,8 +81,78 @@ export class UnlinkedFiles {
     await Promise.all(inos.map((ino) => this.#deleting.get(ino)));
   }
 
+  get hasPreserved(): boolean {
+    return this.#preserved.size > 0;
+  }
+
+  /** Deletes the files that a session has deleted while it had them open. Resolves to their number. @throws NodeError */
+  async deleteOrphansOf(session: Uint8Array): Promise<number> {
+    let count = 0;
+    for await (const records of this.#orphanRecords(session)) {
+      await this.#delete(
+        records.map(({ key }) => key),
+        records.map(({ record }) => record.link).filter((ino) => ino > ROOT_INO),
+      );
+      count += records.length;
+    }
+    return count;
+  }
+
+  /** The deleted files that stay only for silent sessions. `owners` are those of them that may have orphan records. @throws NodeError */
+  async keptFor(isSilent: (session: Session) => boolean, owners: readonly Uint8Array[]): Promise<number[]> {
+    const orphans = new Set<number>();
+    for (const owner of owners)
+      for await (const records of this.#orphanRecords(owner)) for (const { record } of records) orphans.add(record.link);
+    await this.#load();
+    return [...this.#onlyFor(isSilent, orphans)];
+  }
+
+  /** Frees the preserved files that only silent sessions may have open. Resolves to their number. */
+  async freeKeptFor(isSilent: (session: Session) => boolean): Promise<number> {
+    await this.#load();
+    const { leases } = this.#options;
+    const kept = this.#onlyFor(isSilent);
+    if (kept.size === 0) return 0;
+    for (const [session, inos] of leases.openers.among(kept)) {
+      // The recall of a lease or a range would make the session an opener again.
+      for (const ino of inos) {
+        leases.ranges.release(session, ino);
+        leases.release(session, ino);
+      }
+      leases.openers.forget(session, inos);
+    }
+    for (const ino of kept) this.#inherited.delete(ino);
+    this.review(kept);
+    await this.#running;
+    return kept.size;
+  }
+
+  /** Those preserved files and `orphans` of silent sessions that a silent session may have open, and no other. */
+  #onlyFor(isSilent: (session: Session) => boolean, orphans = new Set<number>()): Set<number> {
+    const { leases, mounts } = this.#options;
+    const deleted = this.#preserved.union(orphans);
+    if (deleted.size === 0) return deleted;
+    const [silent, live] = [new Set(orphans), new Set<number>()];
+    for (const [session, inos] of leases.openers.among(deleted)) for (const ino of inos) (isSilent(session) ? silent : live).add(ino);
+    const ofAbsent = mounts.absent.every(isSilent) ? silent : live;
+    if (mounts.isAnyAbsent) for (const ino of this.#inherited) ofAbsent.add(ino);
+    return silent.difference(live);
+  }
+
+  async *#orphanRecords(session: Uint8Array): AsyncGenerator<RangeResponse["records"]> {
+    const prefix = orphanPrefix(session);
+    for (let from = prefix; ;) {
+      const { records, more } = await this.#options.shard.range(from, prefixEnd(prefix), FILES_AT_ONCE, MIB);
+      const last = records.at(-1);
+      if (last === undefined) return;
+      yield records;
+      if (!more) return;
+      from = incremented(last.key);
+    }
+  }
+
   /** Deletes orphan records, and their inodes unless a mount may have them open. @throws NodeError */
-  async delete(keys: Uint8Array[], inos: readonly number[]): Promise<void> {
+  async #delete(keys: Uint8Array[], inos: readonly number[]): Promise<void> {
     const id = this.#nextId++;
     const [resolvedBelow = id] = this.#pendingIds.add(id);
     const nothing = { checks: [], puts: [], bumps: [], leases: [], durable: false, wantsExclusive: false, isBuffered: false };
@@ -93,7 +165,7 @@ export class UnlinkedFiles {
 
   /** Shard.commit, except that no file is deleted which a session other than `by` may have open. */
   commit(by: Session | null, request: CommitRequest): Promise<CommitOutcome> {
-    this.#load();
+    void this.#load();
     const { delta } = request;
     const unlinked = delta.puts.flatMap(({ key }) => (isUnlinkedKey(key) ? [inodeOfOrphanKey(key)] : []));
     const deleted = delta.deletePrefixes.filter(isInodePrefix).map(inodeOfKey);
@@ -173,11 +245,10 @@ export class UnlinkedFiles {
   review(inos: Iterable<number> = this.#preserved): void {
     if (this.#preserved.size === 0) return;
     for (const ino of inos) if (this.#preserved.has(ino)) this.#candidates.add(ino);
-    if (this.#candidates.size > 0 && !this.#isRunning) void this.#run();
+    if (this.#candidates.size > 0 && this.#running === null) this.#running = this.#run();
   }
 
   async #run(): Promise<void> {
-    this.#isRunning = true;
     // The caller may be inside a transaction of the shard.
     await nextTurn();
     while (this.#candidates.size > 0) {
@@ -185,7 +256,7 @@ export class UnlinkedFiles {
       for (const ino of inos) this.#candidates.delete(ino);
       await this.#free(inos).catch((error: unknown) => retryLater(error, () => this.review(inos)));
     }
-    this.#isRunning = false;
+    this.#running = null;
   }
 
   async #free(candidates: readonly number[]): Promise<void> {
@@ -198,7 +269,7 @@ export class UnlinkedFiles {
       await leases.touch(null, unused);
       const inos = unused.filter(isUnused);
       if (inos.length === 0) return;
-      await this.delete(inos.map(unlinkedKey), inos);
+      await this.#delete(inos.map(unlinkedKey), inos);
       // A file that was opened at the last moment is still kept, and its release triggers another attempt.
       const records = await shard.get(inos.map(unlinkedKey));
       for (const [i, ino] of inos.entries()) {
@@ -211,26 +282,24 @@ export class UnlinkedFiles {
     }
   }
 
-  /** Loads the preserved files at the first use of the namespace, because shards are opened on demand. */
-  #load(): void {
+  /** Loads the preserved files at the first use of the namespace, because shards are opened on demand. Never rejects. */
+  #load(): Promise<void> {
     this.#loading ??= this.#readPreserved().catch((error: unknown) =>
       retryLater(error, () => {
         this.#loading = null;
       }),
     );
+    return this.#loading;
   }
 
   async #readPreserved(): Promise<void> {
-    for (let from = UNLINKED_PREFIX, more = true; more;) {
-      const page = await this.#options.shard.range(from, prefixEnd(UNLINKED_PREFIX), FILES_AT_ONCE, MIB);
-      for (const { key } of page.records) {
-        from = Buffer.concat([key, new Uint8Array(1)]);
+    for await (const records of this.#orphanRecords(NODE_SESSION_ID)) {
+      for (const { key } of records) {
         const ino = inodeOfOrphanKey(key);
         if (ino <= ROOT_INO) continue;
         this.#preserved.add(ino);
         this.#inherited.add(ino);
       }
-      more = page.more && page.records.length > 0;
     }
     this.review();
   }

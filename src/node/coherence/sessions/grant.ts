@@ -23,6 +23,8 @@ export class Grant implements GrantValidity {
   readonly recalls = new RecallBudget();
   /** The grant's sessions that may have credit or uncommitted uploads, by hexadecimal id: see grant-space.ts. */
   readonly writers = new Map<string, Uint8Array>();
+  /** performance.now() when a session was last refused space that the grant's other sessions had taken. */
+  refusedAtMs = Number.NEGATIVE_INFINITY;
   readonly #byName: ReadonlyMap<string, readonly GrantedNamespace[]>;
 
   constructor(scope: GrantScope, { serial, expiresAtMs }: GrantValidity) {

@@ -19,17 +19,26 @@ export interface SessionNamespace {
 interface SessionHolds {
   expect(session: Uint8Array, fromMs: number, toMs: number): void;
   returned(session: Uint8Array): void;
+  namesOf(session: Uint8Array): Iterable<string>;
+  isReturning(session: Uint8Array): boolean;
   mayHoldDuplicates(session: Uint8Array): boolean;
   end(session: Uint8Array, lost: boolean): void;
   endAbandoned(hasSession: (key: string) => boolean, hasEnded: (grant: GrantValidity) => boolean): void;
 }
 
-/** The tenant's free space, and the credits of its sessions: see SpaceAccount. */
-interface SessionSpace {
+/** The free space of a tenant or namespace, and the credits of its sessions: see SpaceAccount. */
+export interface SessionSpace {
   readonly credits: { awaitDeclarations(sessions: ReadonlySet<string>): void; stopAwaiting(): void };
   readonly refusedAtMs: number;
   left(session: Uint8Array): MaybePromise<{ readonly totalBytes: number; readonly freeBytes: number }>;
   freeInodes(): MaybePromise<number | null>;
+}
+
+/** See NamespaceQuotas. */
+interface SessionQuotas {
+  isLimited(namespace: SessionNamespace): boolean;
+  account(namespace: SessionNamespace): SessionSpace;
+  knownUsage(namespace: SessionNamespace): MaybePromise<{ readonly inodes: number }>;
 }
 
 export interface SessionTenant {
@@ -38,6 +47,8 @@ export interface SessionTenant {
   readonly mounts: Mounts;
   readonly holds: SessionHolds;
   readonly space: SessionSpace;
+  readonly quotas: SessionQuotas;
+  namespaces(): SessionNamespace[];
   visitedBy(session: Session): SessionNamespace[];
   currentName(ns: string): string;
   knownUsage(): MaybePromise<{ readonly inodes: number }>;

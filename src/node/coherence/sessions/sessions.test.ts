@@ -10,6 +10,7 @@ import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { ChunkHolds } from "#node/references/chunk-holds.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { randomSessionId, TestNode } from "#node/testing/node.ts";
+import type { Grant } from "./grant.ts";
 import type { Session } from "./session.ts";
 import { Sessions } from "./sessions.ts";
 
@@ -80,9 +81,9 @@ function visit(id = randomSessionId()): { session: Session; resumed: boolean } {
   return { session: session as Session, resumed };
 }
 
-function commit(session: Session, delta: Delta): ReturnType<Tenant["commit"]> {
-  sessions.uses(session, NS, true);
-  return tenant.commit(tenant.namespace(NS), { id: session.id, session, generation: session.generation }, delta);
+function commit(session: Session, delta: Delta, ns = NS): ReturnType<Tenant["commit"]> {
+  sessions.uses(session, ns, true);
+  return tenant.commit(tenant.namespace(ns), { id: session.id, session, generation: session.generation }, delta);
 }
 
 function orphanDelta({ id }: Session): Delta {
@@ -99,8 +100,8 @@ async function busySession(): Promise<Session> {
   return session;
 }
 
-async function hasOrphan(): Promise<boolean> {
-  return (await tenant.namespace(NS).shard.get([inodeKey(ORPHAN)], MIB))?.[0] !== null;
+async function hasOrphan(ns = NS): Promise<boolean> {
+  return (await tenant.namespace(ns).shard.get([inodeKey(ORPHAN)], MIB))?.[0] !== null;
 }
 
 test("a new session is stored together with its mark", () => {
@@ -180,6 +181,43 @@ test("a client that is out of space gets the space of a dormant session, unless 
     return await hasOrphan();
   };
   expect([await hasOrphanAfter(200 * MIB), await hasOrphanAfter(50 * MIB)]).toEqual([true, false]);
+});
+
+test("[QUOTA-5] a nearly full namespace costs a dormant session only its deleted files there", async () => {
+  const session = await busySession();
+  await tenant.createNamespace("other");
+  await commit(session, orphanDelta(session), "other");
+  const leased = ORPHAN + 1;
+  tenant.namespace("other").leases.grant(session, leased);
+  jest.spyOn(tenant.quotas, "limits").mockImplementation(({ name }) => ({ inodes: name === "other" ? 1 : 100 }));
+  await pass(2 * MINUTE_MS);
+  await sessions.silentSpace.freeIfShort(tenant.name);
+  expect([await hasOrphan("other"), await hasOrphan(), tenant.holds.isHeld(CHUNK)]).toEqual([false, true, true]);
+  expect(tenant.namespace("other").leases.holds(session, leased)).toBeTrue();
+});
+
+test("[SHARE-9] a grant that is refused space gets that of its own silent sessions' chunks, and nothing else", async () => {
+  const [own, other] = [await busySession(), visit().session];
+  const otherChunk = new Uint8Array(32).fill(8);
+  tenant.holds.hold(other.id, otherChunk);
+  await pass(2 * MINUTE_MS);
+  own.grant = { refusedAtMs: performance.now() } as Grant;
+  expect(await sessions.silentSpace.recall(tenant.name)).toBeTrue();
+  expect([tenant.holds.isHeld(CHUNK), tenant.holds.isHeld(otherChunk), await hasOrphan()]).toEqual([false, true, true]);
+});
+
+test("[SHARE-9] a silent session that still has a connection loses its space only to a refused request", async () => {
+  const session = await busySession();
+  const close = jest.fn();
+  session.connections.add({ close } as unknown as FrameSession);
+  tenant.space.credits.set(session.id, MIB);
+  await pass(1.5 * MINUTE_MS);
+  // A claim alone is no refusal.
+  expect(await sessions.silentSpace.recall(tenant.name)).toBeFalse();
+  expect([await hasOrphan(), close.mock.calls.length]).toEqual([true, 0]);
+  tenant.space.refusedAtMs = performance.now();
+  expect(await sessions.silentSpace.recall(tenant.name)).toBeTrue();
+  expect([await hasOrphan(), close.mock.calls.length, tenant.space.credits.bytes]).toEqual([false, 1, 0]);
 });
 
 test("[SHARE-9] at the session limit, the session that has been silent longest is evicted", async () => {

@@ -1,21 +1,44 @@
-/** Finds the part of a shard that only its snapshots keep. */
+/** Finds the part of a shard that only its snapshots keep, or only some files. */
+import { inodePrefix } from "#common/protocol/model/record-keys.ts";
 import type { HistoryUsage } from "../engine.ts";
 import { chunkIdOf, chunkName, readableIds } from "../tables/chunk-list.ts";
 import type { ChunkSizes } from "../tables/chunk-sizes.ts";
-import type { Statements } from "../tables/database.ts";
+import type { ReplacedRow, Statements } from "../tables/database.ts";
 import type { History } from "./history.ts";
 
 /** Rows, or chunk references, in one step: about a millisecond. */
 const STEP_ITEMS = 256;
 
+type Row = Pick<ReplacedRow, "bytes" | "chunks">;
+
+export function historyUsageOf(history: History, live: Pick<Statements, "refs">, sizes: ChunkSizes): Generator<void, HistoryUsage> {
+  return usageOf(deadRows(history), live, sizes);
+}
+
+export function filesUsageOf(
+  inos: readonly number[],
+  live: Pick<Statements, "refs" | "rangeChunks">,
+  sizes: ChunkSizes,
+): Generator<void, HistoryUsage> {
+  const rows = inos.values().flatMap((ino) => live.rangeChunks.all(inodePrefix(ino), inodePrefix(ino + 1)));
+  return usageOf(rows, live, sizes);
+}
+
+function* deadRows(history: History): Generator<Row> {
+  for (let after = 0; history.snapshots.length > 0;) {
+    const next = history.sql.nextDead.get(after);
+    if (next === null) return;
+    after = next.row;
+    yield next;
+  }
+}
+
 /** Reads a step at a time, so the result may lack the changes that are made meanwhile. */
-export function* historyUsageOf(history: History, live: Pick<Statements, "refs">, sizes: ChunkSizes): Generator<void, HistoryUsage> {
+function* usageOf(rows: Iterable<Row>, live: Pick<Statements, "refs">, sizes: ChunkSizes): Generator<void, HistoryUsage> {
   const references = new Map<string, number>();
   let recordBytes = 0;
-  for (let after = 0, items = 0; history.snapshots.length > 0;) {
-    const next = history.sql.nextDead.get(after);
-    if (next === null) break;
-    after = next.row;
+  let items = 0;
+  for (const next of rows) {
     recordBytes += next.bytes;
     const ids = readableIds(next.chunks);
     for (let i = 0; i < ids.length; i++) {
@@ -28,7 +51,6 @@ export function* historyUsageOf(history: History, live: Pick<Statements, "refs">
     yield;
   }
   const chunks = new Map<string, number>();
-  let items = 0;
   for (const [name, count] of references) {
     const id = chunkIdOf(name);
     if (live.refs.get(id)?.refs === count) chunks.set(name, sizes.row(id)?.bytes ?? 0);
