@@ -61,14 +61,14 @@ function canonicalOf(tree: Tree): Canonical {
   return fake as unknown as Canonical;
 }
 
-async function walk(tree: Tree): Promise<{ walk: Walk; manifest: Manifest }> {
+async function walk(tree: Tree, canonical = canonicalOf(tree)): Promise<{ walk: Walk; manifest: Manifest }> {
   const manifest = new Manifest(join(directory, `${++manifests}.next`), undefined, "next", {
     namespace: "default",
     path: "/",
     inNamespace: "/",
   });
   const instance = new Walk({
-    canonical: canonicalOf(tree),
+    canonical,
     manifest,
     previous: null,
     signal: new AbortController().signal,
@@ -91,6 +91,27 @@ test("finds every file in every directory, large and small", async () => {
     4: { files: 5, directories: [] },
   });
   expect(done.found).toMatchObject({ files: 3_006, filesDone: 3_006, bytes: 0 });
+});
+
+test("files that are listed without content are fetched together across directories, and in halves if a response is too large", async () => {
+  const RESPONSE_FILES_MAX = 200;
+  const tree: Tree = { 1: { files: 200, directories: [2] }, 2: { files: 100, directories: [] } };
+  const empty = canonicalOf(tree);
+  const attr = { version: 1, link: 0, value: new Uint8Array() };
+  // The files are holes, which have no region.
+  const attributes = (ino: number): InodeAttributes => ({ ...empty.attributes(ino, attr), size: ino >= FIRST_FILE ? 1 : 0 });
+  const asked: number[] = [];
+  const sparse = {
+    ...empty,
+    attributes,
+    entry: (_dir: unknown, _key: unknown, { link }: { link: number }) => ({ name: "x", attributes: attributes(link) }),
+    firstRegions: async (inos: readonly number[]) => {
+      asked.push(inos.length);
+      return inos.length > RESPONSE_FILES_MAX ? null : inos.map((ino) => ({ ino, attr, region0: null }));
+    },
+  };
+  expect((await walk(tree, sparse as unknown as Canonical)).walk.found).toMatchObject({ files: 300, filesDone: 300 });
+  expect(asked).toEqual([300, 150, 150]);
 });
 
 test("[STAGE-5] the number of files has no limit", async () => {
