@@ -87,7 +87,7 @@ test("[KEPT-2] the disk has no plaintext and no name, and only a node can give t
   const files = filesBelow(shared).filter((path) => statSync(path).isFile());
   expect(files.filter((path) => secrets.test(path) || secrets.test(readFileSync(path, "latin1")))).toEqual([]);
   const names = readdirSync(pool).filter((name) => statSync(join(pool, name)).isFile());
-  expect(names.sort()).toEqual(["kept.json", "lent.lock", "pool.key", "pool.lock", "reserved", "use.lock"]);
+  expect(names.sort()).toEqual(["kept.json", "lent.lock", "pool.key", "pool.lock", "reserved", "ttl.site", "use.lock"]);
   const offline = ["mount", mountpoint(), "--data-addr", "127.0.0.1:1", "--credentials", site.grant];
   expect((await kiseki([...offline, "-o", `snapshot=v1,cache_shared=${shared},connect_timeout=1`])).status).toBe(3);
 });
