@@ -1,11 +1,11 @@
-/** Which changes of a file's shape make a paused mount's buffered write conflict (docs/internals/SPECIFICATION.md#outcomes-of-conflicts). */
+/** Which changes of a file make a paused mount's buffered write conflict. src/client/fs/ranges/late-writes.test.ts has all pairs. */
 import { expect, test } from "bun:test";
 import { declareFault, TestMount } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 
 const lab = new PosixLab();
 
-test("[SHARE-14] a frozen mount's late write survives changes of the size and holes that do not touch it", async () => {
+test("[SHARE-14] a frozen mount's late write survives all changes that do not touch it", async () => {
   declareFault();
   const paused = await TestMount.mount(lab.node);
   const snippet = py`
@@ -16,6 +16,8 @@ test("[SHARE-14] a frozen mount's late write survives changes of the size and ho
         def call(file): assert ctypes.CDLL(None).fallocate(file, mode, ctypes.c_long(block * BLOCK), ctypes.c_long(BLOCK)) == 0
         return call
     resize = lambda blocks: lambda file: os.ftruncate(file, int(blocks * BLOCK))
+    write = lambda block, blocks=1: lambda file: (os.pwrite(file, b"o" * BLOCK * blocks, block * BLOCK), os.fsync(file))
+    FAR = 1600
     # The calls before the late write, which is in block 2; those before the pause; and those during it.
     cases = {
         "allocated before": ([], [allocate(0, 4)], []),
@@ -24,6 +26,12 @@ test("[SHARE-14] a frozen mount's late write survives changes of the size and ho
         "shortened before": ([resize(8)], [resize(4)], []),
         "punched before": ([], [allocate(PUNCH, 0)], []),
         "zeroed before": ([], [allocate(ZERO, 4)], []),
+        "punched far away": ([write(0, 4), write(FAR, 2)], [], [allocate(PUNCH, FAR)]),
+        "shortened far away": ([write(0, 4), write(FAR, 2)], [], [resize(FAR)]),
+        "changed all around": ([write(0, 6)], [], [write(1), allocate(ZERO, 3), allocate(PUNCH, 0), resize(3)]),
+        "overwritten": ([write(0, 4)], [], [write(2)]),
+        "punched beyond the end": ([], [], [allocate(PUNCH, 2)]),
+        "emptied and refilled": ([], [], [resize(0), write(0), write(4)]),
         "cut": ([], [], [resize(2.5)]),
         "emptied and grown": ([], [], [resize(0), resize(4)]),
         "shortened and allocated": ([resize(4)], [], [resize(1), allocate(0, 4)]),
@@ -48,7 +56,16 @@ test("[SHARE-14] a frozen mount's late write survives changes of the size and ho
         show(name, f"{outcome}, {os.pread(other, BLOCK, 2 * BLOCK).count(b'l')}")
   `;
   const kept = ["allocated before", "allocated below", "grown and allocated", "shortened before", "punched before", "zeroed before"];
-  const refused = ["cut", "emptied and grown", "shortened and allocated", "punched and grown"];
+  kept.push("punched far away", "shortened far away", "changed all around");
+  const refused = [
+    "overwritten",
+    "punched beyond the end",
+    "emptied and refilled",
+    "cut",
+    "emptied and grown",
+    "shortened and allocated",
+    "punched and grown",
+  ];
   expect(await lab.python(lab.mount.path, snippet)).toEqual([
     ...kept.map((name) => `${name}: synced, 65536`),
     ...refused.map((name) => `${name}: Input/output error, 0`),

@@ -15,6 +15,7 @@ export class DelayRelay {
   carriedBytes = 0;
   readonly #server = createServer({ noDelay: true, allowHalfOpen: true });
   readonly #sockets = new Set<Socket>();
+  #resumed: Promise<void> | null = null;
 
   /** `target` is HOST:PORT. */
   static async open(target: string): Promise<DelayRelay> {
@@ -33,10 +34,17 @@ export class DelayRelay {
     return `127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
   }
 
+  /** Delivers no further bytes until the result is called. */
+  stall(): () => void {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#resumed = promise;
+    return resolve;
+  }
+
   #carry(from: Socket, to: Socket): void {
     let delivered: Promise<unknown> = Promise.resolve();
     const inOrder = (deliver: () => unknown): void => {
-      delivered = Promise.all([delivered, this.roundTripMs > 0 && Bun.sleep(this.roundTripMs / 2)]).then(deliver);
+      delivered = Promise.all([delivered, this.#resumed, this.roundTripMs > 0 && Bun.sleep(this.roundTripMs / 2)]).then(deliver);
     };
     this.#sockets.add(from.setNoDelay());
     from.on("data", (bytes: Buffer) => {

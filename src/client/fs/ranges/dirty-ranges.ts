@@ -1,6 +1,7 @@
 /** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
 
 import { maxOf } from "#common/arrays.ts";
+import { CLAIMED_RANGES_MAX } from "#common/protocol/limits.ts";
 import { type ByteRange, RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -47,7 +48,7 @@ function overwrites(inode: Inode): { region: number; start: number; end: number 
 }
 
 /** The bytes whose change by another mount makes a late flush conflict. */
-export function contestedRanges(inode: Inode): readonly ByteRange[] {
+function contestedRanges(inode: Inode): readonly ByteRange[] {
   const contested = new RangeSet();
   for (const { region, start, end } of overwrites(inode)) contested.add(rangeAt(offsetInRegion(region, start), end - start));
   // A flush extends the file to here, even if a truncate has cut the write that reached so far.
@@ -56,12 +57,23 @@ export function contestedRanges(inode: Inode): readonly ByteRange[] {
   return contested.ranges;
 }
 
+/** Whether another mount has changed bytes of the file's late writes. The flush checks the inode's version, so no later change is missed. */
+export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
+  let isKnown = base.hasLapsed === true;
+  for (const ranges of Iterator.from(isKnown ? contestedRanges(inode) : []).chunks(CLAIMED_RANGES_MAX)) {
+    const fate = await namespace.shard.writeFate(inode.number, ranges);
+    if (fate === "changed") return true;
+    isKnown &&= fate === "unchanged";
+  }
+  return !isKnown && (await meetsNewerRecords(namespace, inode, base));
+}
+
 /**
  * Judges late writes by the records alone, if the node does not know the fate of their bytes. Returns whether one lies on stored bytes of a
  * region that has changed since `base`, or the file was cut since. Records do not say when each byte was written, so this can be a false
  * alarm. It misses a cut that later writes or extensions have made up for.
  */
-export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
+async function meetsNewerRecords(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
   const { size, allocated, generation, regionGenerations } = inode.stored;
   // A write leaves its generation in a region. A truncate or a hole may leave no other trace than the steps of the generation since then.
   const written = size > REGIONS_TRACKED_MAX * REGION_BYTES ? generation : maxOf([base.generation, ...regionGenerations]);

@@ -26,9 +26,8 @@ interface Parts {
    *   unannounced   other mounts may cache older bytes there
    *   doubted       they may have lost their ranges with the connection. The next declaration tells.
    *   late          they have lost them. No further write is buffered before their flush, which must not replace newer data.
-   *   lapsed        late, but each had its range until the node took it. So the node may know which bytes have changed since.
    */
-  writes: "ordered" | "unannounced" | "doubted" | "late" | "lapsed";
+  writes: "ordered" | "unannounced" | "doubted" | "late";
 }
 
 /** An event's effect. For each part that changes: its next value, or that for each previous value that changes. */
@@ -53,13 +52,11 @@ const TRANSITIONS = {
   firstWrite: { writes: "ordered" },
   wroteWithoutRange: { writes: { ordered: "unannounced" } },
   rangesDoubted: { writes: { ordered: "doubted", unannounced: "doubted" } },
-  rangesConfirmed: { writes: { doubted: "unannounced", lapsed: "late" } },
-  /** The node has refused their claim. */
-  rangesRefused: { writes: { ordered: "late", unannounced: "late", doubted: "lapsed" } },
+  rangesConfirmed: { writes: { doubted: "unannounced" } },
   rangesLost: { writes: "late" },
 } satisfies Record<string, Transition>;
 
-export type DoubtEvent = "rangesDoubted" | "rangesRefused" | "rangesLost";
+export type DoubtEvent = "rangesDoubted" | "rangesLost";
 export type FileEvent = keyof typeof TRANSITIONS;
 
 function next<V extends string>(value: V, rule: V | Partial<Record<V, V>> | undefined): V {
@@ -71,6 +68,8 @@ export class FileState implements Readonly<Parts> {
   #view: Parts["view"] = "outdated";
   #writes: Parts["writes"] = "ordered";
   #base = UNKNOWN_BASE;
+  /** See WriteBase. Writes that became late in another way, or were claimed again since, may have been overtaken before a lapse. */
+  #hasLapsed = false;
 
   get lease(): Parts["lease"] {
     return this.#lease;
@@ -88,13 +87,10 @@ export class FileState implements Readonly<Parts> {
     return this.#lease === "private" || this.#lease === "whole";
   }
 
-  get isLate(): boolean {
-    return this.#writes === "late" || this.#writes === "lapsed";
-  }
-
   /** The stored state when doubted or late writes were last known to be the newest. null if the writes are neither. */
   get base(): WriteBase | null {
-    return this.#writes === "doubted" || this.isLate ? this.#base : null;
+    if (this.#writes !== "doubted" && this.#writes !== "late") return null;
+    return this.#hasLapsed ? { ...this.#base, hasLapsed: true } : this.#base;
   }
 
   on(event: Exclude<FileEvent, DoubtEvent>): void;
@@ -102,7 +98,9 @@ export class FileState implements Readonly<Parts> {
   on(event: DoubtEvent, base: WriteBase): void;
   on(event: FileEvent, base = UNKNOWN_BASE): void {
     const { lease, view, writes }: Transition = TRANSITIONS[event];
-    this.#base = this.base ?? base;
+    if (this.base === null) this.#base = base;
+    if (event === "rangesLost") this.#hasLapsed ||= this.#writes === "doubted";
+    else if (event === "rangesConfirmed" || event === "firstWrite") this.#hasLapsed = false;
     this.#lease = next(this.#lease, lease);
     this.#view = next(this.#view, view);
     this.#writes = next(this.#writes, writes);

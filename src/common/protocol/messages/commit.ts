@@ -9,6 +9,7 @@ import {
   list,
   mapped,
   nullable,
+  oneOf,
   operation,
   optional,
   signed,
@@ -20,6 +21,7 @@ import {
 import { ProtocolError } from "../errors.ts";
 import {
   CHANGED_RANGES_MAX,
+  CLAIMED_RANGES_MAX,
   COMMIT_CHUNKS_MAX,
   COMMIT_ITEMS_MAX,
   COMMIT_VALUES_MAX_BYTES,
@@ -202,9 +204,15 @@ const result: Tuple<CommitResult> = {
 /** A file has at most 2^63 bytes, in regions of 2^26. */
 export const region = integer(0, 2 ** 37 - 1);
 
+const fate = oneOf(["unchanged", "changed", "unknown"]);
+/** Whether other sessions have changed any of some bytes since a session lost their ranges. */
+export type Fate = TypeOf<typeof fate>;
+
 export const COMMIT_OPS = {
   /** `receipts` count as in chunkReceipts, but only if the delta is applied. If one is refused, the commit fails with "missing_chunk". */
   commit: operation(36, { ns: namespace, delta: mapped(delta, withinLimits, withinLimits), receipts: optional(receipts) }, result),
+  /** Precedes the commit of late writes in these ranges (node/coherence/leases/lapsed-ranges.ts). Since protocol 14. */
+  writeFate: operation(169, { ns: namespace, ino: inode, ranges: list(byteRange, CLAIMED_RANGES_MAX) }, { fate }),
   /** Responds when every delta acknowledged before is durable. */
   sync: operation(37, { ns: namespace }, { seq: count }),
   /** Waits for the session's turn to change the inode (node/coherence/leases/write-queues.ts). `isWaiting`: not yet; the session keeps its place and asks again. */

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import type { ChangedFile } from "#common/protocol/messages.ts";
 import { rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
-import { LapsedRanges } from "./lapsed-ranges.ts";
+import { LapsedRanges, type LapsingHolder } from "./lapsed-ranges.ts";
 
 const INO = 7;
-const [silent, other] = [{}, {}];
+const [silent, other]: LapsingHolder[] = [{}, {}];
 
 function setUp(lost = WHOLE_FILE, lapsed = new LapsedRanges()) {
   lapsed.add(silent, "ns", INO, [lost]);
@@ -44,7 +44,7 @@ test("a second lapse keeps what has changed since the first, until the session h
   commit(other, [{ ino: INO, ranges: [rangeAt(0, 1)] }]);
   lapsed.add(silent, "ns", INO, [WHOLE_FILE]);
   expect(fates(0)).toEqual(["changed"]);
-  lapsed.forget(silent);
+  silent.onSettled?.();
   expect(fates(0)).toEqual(["unknown"]);
 });
 

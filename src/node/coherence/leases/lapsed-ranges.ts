@@ -6,7 +6,7 @@
  * All of this lives in memory, and is limited. A byte whose fate is not known for certain is "unknown", never "unchanged".
  */
 import { NodeError } from "#common/protocol/errors.ts";
-import type { ChangedFile } from "#common/protocol/messages.ts";
+import type { ChangedFile, Fate } from "#common/protocol/messages.ts";
 import { type ByteRange, RANGE_END, RangeSet } from "#common/protocol/model/byte-ranges.ts";
 import { QueueSet } from "#common/queue-map.ts";
 
@@ -16,6 +16,11 @@ const TENANT_RANGES_MAX = 1_048_576;
 const LAPSE_RANGES_MAX = 65_536;
 /** The memory of a lapse, in ranges. */
 const LAPSE_RANGES = 12;
+
+export interface LapsingHolder {
+  /** The holder calls it when none of its buffered writes is late any more. */
+  onSettled?: () => void;
+}
 
 /** The ranges that one session has lost in one file. */
 class Lapse {
@@ -63,7 +68,7 @@ export class LapsedRanges {
   }
 
   /** Records that the holder loses these writable ranges without a flush. An earlier lapse stays, because its writes may still be buffered. */
-  add(holder: object, ns: string, ino: number, ranges: readonly ByteRange[]): void {
+  add(holder: LapsingHolder, ns: string, ino: number, ranges: readonly ByteRange[]): void {
     const file = fileKey(ns, ino);
     if (ranges.length === 0 || this.#byHolder.get(holder)?.has(file) === true) return;
     const lapse = new Lapse(holder, file);
@@ -71,6 +76,7 @@ export class LapsedRanges {
     this.#byAge.add(lapse);
     this.#byFile.getOrInsertComputed(file, () => new Set()).add(lapse);
     this.#byHolder.getOrInsertComputed(holder, () => new Map()).set(file, lapse);
+    holder.onSettled = () => this.forget(holder);
     this.#grow(lapse.weight);
   }
 
@@ -104,14 +110,13 @@ export class LapsedRanges {
   }
 
   /** Whether other sessions have changed any of these bytes since the holder lost them. */
-  fateOf(holder: object, ns: string, ino: number, ranges: readonly ByteRange[]): "unchanged" | "changed" | "unknown" {
+  fateOf(holder: object, ns: string, ino: number, ranges: readonly ByteRange[]): Fate {
     const lapse = this.#byHolder.get(holder)?.get(fileKey(ns, ino));
     if (lapse === undefined) return "unknown";
     if (ranges.some((range) => lapse.changed.overlaps(range))) return "changed";
     return lapse.isComplete && ranges.every((range) => lapse.unchanged.covers(range)) ? "unchanged" : "unknown";
   }
 
-  /** Call it when the holder has no late writes left. */
   forget(holder: object): void {
     for (const lapse of this.#byHolder.get(holder)?.values() ?? []) this.#remove(lapse);
   }

@@ -7,7 +7,7 @@ import { addressIn } from "../request-queues.ts";
 const WITHIN_NAMESPACE: ReadonlySet<ClientOpName> = new Set<ClientOpName>([
   ...(["ping", "get", "inode", "lookup", "list", "range", "commit", "sync", "leaseRelease", "fileHold", "fileRelease"] as const),
   ...(["queueJoin", "queueFetch", "queueKeep", "queueLeave", "lock", "lockReturn"] as const),
-  ...(["rangeLease", "rangeGlimpse", "rangeFlush", "rangeRelease"] as const),
+  ...(["rangeLease", "rangeGlimpse", "rangeFlush", "rangeRelease", "writeFate"] as const),
 ]);
 
 /** The only namespace whose entries the request's success can reveal: "" for none, and null for all. */
