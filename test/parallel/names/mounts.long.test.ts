@@ -7,6 +7,9 @@ import { ALL_PROFILES, type Profile } from "./profiles.ts";
 import { chosen, SETTINGS } from "./settings.ts";
 import { type Job, violationsOf } from "./site.ts";
 
+/** A sidecar's mount may wait for the timeout of names several times in each of 40 rounds. */
+const JOB_TIMEOUT_MS = 20 * 60_000;
+
 function jobsOf({ kind, seed }: Pick<Job, "kind" | "seed">): Job[] {
   const chance = new Chance(seed);
   const job = (profile: Profile) => ({ kind, seed, profile, hasTrash: chance.below(2) === 0 });
@@ -25,6 +28,10 @@ function jobsOf({ kind, seed }: Pick<Job, "kind" | "seed">): Job[] {
 afterEach(cleanUp);
 console.log(howToRepeat("--long names/mounts.long"));
 
-test.each(chosen(SETTINGS.flatMap(jobsOf)))("[SHARE-2, ATOMIC-1, CRASH-1, UPGRADE-1] directory calls have one order: %j", async (job) => {
-  expect(await violationsOf(job)).toBe("");
-});
+test.each(chosen(SETTINGS.flatMap(jobsOf)))(
+  "[SHARE-2, ATOMIC-1, CRASH-1, UPGRADE-1] directory calls have one order: %j",
+  async (job) => {
+    expect(await violationsOf(job)).toBe("");
+  },
+  JOB_TIMEOUT_MS,
+);
