@@ -145,6 +145,10 @@ describe.each([...MOUNT_KINDS])("on the mounts of a %s", (kind) => {
           target = os.open(f"{B}/copy{index}", os.O_WRONLY | os.O_CREAT)
           while calls[name](source, target): pass
           if get(f"{B}/copy{index}") != size * b"a" + 50_000 * b"b": short.append((name, size, flags, state))
+      # The last page comes from a write, whose range ends with it.
+      put(f"{A}/grid", b"."); there, source = os.open(f"{A}/grid", os.O_WRONLY), os.open(f"{B}/grid", os.O_RDONLY)
+      os.pwrite(there, b"a", 0); os.pwrite(os.open(f"{B}/grid", os.O_WRONLY), 65_536 * b"b", 65_536); os.pwrite(there, b"c", 1 << 20)
+      if os.sendfile(os.memfd_create("grid"), source, 65_536, 1 << 24) != (1 << 20) - 65_535: short.append("grid")
       print(short)
     `);
     expect(short).toBe("[]");
