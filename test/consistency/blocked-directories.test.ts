@@ -1,6 +1,7 @@
 /** A directory whose kernel lock stays taken delays no other mount, and shows no stale name (src/client/fuse/invalidate/name-expiries.ts). */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, KISEKI, TestMount } from "../support/harness.ts";
+import { JobMounts } from "../support/mount/kinds.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 import { declareFault } from "../support/warnings/warnings.ts";
 
@@ -76,6 +77,30 @@ test.each([
     `,
   );
   expect(lines).toEqual(["links: [2, 1]"]);
+});
+
+test.each([3, 1_500])("[SHARE-2, SHARE-20] a sidecar's bar lets calls pass only while all %i cached names are true", async (names) => {
+  const sidecar = await (await JobMounts.prepare("sidecar", lab.node)).mount(lab.node.addr);
+  const lines = await lab.python(
+    "/",
+    py`
+      sys.path.append("${import.meta.dir}")
+      from blocked_directory import Background, Blocker
+      A, B = "${sidecar.path}/true-${names}", "${lab.mount.path}/true-${names}"
+      os.mkdir(A)
+      for i in range(${names}): os.mknod(f"{A}/{i}")
+      def seen(): return [os.path.exists(f"{A}/{name}") for name in (0, ${names} - 1)]
+      [entry.stat() for entry in os.scandir(A)]; seen()
+      blocker = Blocker(A); put(f"{B}/unrelated")
+      show("passed", seen())
+      # If that call had waited for the names to time out, no bar would be left for this one.
+      os.unlink(f"{B}/{${names} - 1}"); call = Background(lambda: (os.stat(A), seen())[1])
+      show("outdated", call.result(0.3))
+      blocker.release()
+      show("released", call.result())
+    `,
+  );
+  expect(lines).toEqual(["passed: [True, True]", "outdated: waits", "released: [True, False]"]);
 });
 
 test("[SHARE-2, UPGRADE-1] the old names stay unreachable during a live upgrade", async () => {

@@ -1,7 +1,9 @@
 /** Names on two mounts: once a change returns on one mount, the other sees it, regardless of its kernel's caches. */
 import { beforeAll, expect, test } from "bun:test";
+import { until } from "../support/deadline.ts";
 import { TestMount } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
+import { requestsDuring } from "../support/mount/request-counts.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 
 /** Long enough that no cache entry expires during a test. */
@@ -94,6 +96,36 @@ together(
   `,
   ["left: []"],
 );
+
+together(
+  "[SHARE-2] a listing has each name once that a rename on either mount replaces meanwhile",
+  py`
+    names = [f"rank-{i}" for i in range(600)]
+    os.mkdir(f"{A}/out")
+    for name in names: os.mknod(f"{A}/out/{name}")
+    for top in (A, B):
+        # The C library reads 32 KiB at a time, so this does not reach the end.
+        for i in range(200): os.mknod(f"{top}/out/{i:0200}")
+        listing = os.scandir(f"{A}/out"); seen = [next(listing).name]
+        for name in names[::10]: os.mknod(f"{top}/next"); os.rename(f"{top}/next", f"{top}/out/{name}")
+        os.listdir(f"{A}/out")
+        seen += [entry.name for entry in listing]
+        show("complete", sorted(name for name in seen if name.startswith("rank")) == sorted(names))
+        for i in range(200): os.unlink(f"{top}/out/{i:0200}")
+  `,
+  ["complete: True", "complete: True"],
+);
+
+test("[SHARE-20] the kernel caches an absent name after this mount's change of the directory, and not after another mount's", async () => {
+  const probe = (top: string): Promise<string[]> => lab.python(`${top}/absent`, `for _ in range(50): os.path.exists("config")`);
+  const lookups = async (top: string): Promise<number> => (await requestsDuring(top, () => probe(top))).lookup ?? 0;
+  await lab.python(lab.mount.path, `os.mkdir("absent"); put("absent/f")`);
+  expect(await lookups(lab.mount.path)).toBeLessThan(10);
+  await until(async () => {
+    await lab.python(lab.mount.path, `put("absent/g"); os.unlink("absent/g")`);
+    return (await lookups(other.path)) >= 50;
+  }, "a lookup for each probe");
+});
 
 test("the kernel caches the names of an unchanged directory, and resolves them without the client", async () => {
   const { pid, path } = other;

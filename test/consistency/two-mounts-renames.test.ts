@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { cleanUp, TestMount } from "../support/harness.ts";
 import { IS_LONG } from "../support/long.ts";
+import { JobMounts } from "../support/mount/kinds.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
 
@@ -11,18 +12,22 @@ afterAll(cleanUp);
 
 let count = 0;
 /** Runs a snippet that gets one empty directory through each mount, as TOPS. */
-function onAll(mounts: TestMount[], snippet: string): Promise<string[]> {
+function onAll(mounts: { path: string }[], snippet: string): Promise<string[]> {
   const top = `renames-${count++}`;
   return lab.python("/", `TOPS = ${JSON.stringify(mounts.map(({ path }) => `${path}/${top}`))}; os.mkdir(TOPS[0])\n${snippet}`);
 }
 
 describe.each([
-  ["mounts of root", []],
-  ["mounts that may not trace their callers", ["setpriv", "--bounding-set=-sys_ptrace", "--"]],
-])("%s", (_kind, via) => {
-  const mounts: TestMount[] = [];
+  ["mounts of root", () => TestMount.mount(lab.node)],
+  [
+    "mounts that may not trace their callers",
+    () => TestMount.mount(lab.node, { host: { via: ["setpriv", "--bounding-set=-sys_ptrace", "--"] } }),
+  ],
+  ["mounts in sidecars", async () => (await JobMounts.prepare("sidecar", lab.node)).mount(lab.node.addr)],
+])("%s", (_kind, mount) => {
+  const mounts: { path: string }[] = [];
   beforeAll(async () => {
-    for (let i = 0; i < 2; i++) mounts.push(await TestMount.mount(lab.node, { host: { via } }));
+    for (let i = 0; i < 2; i++) mounts.push(await mount());
   }, HOOK_TIMEOUT_MS);
 
   test.each([

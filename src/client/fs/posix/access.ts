@@ -40,6 +40,7 @@ export class AccessChecks {
 
   /** open(2) with O_CREAT has found a file where the kernel saw none. @throws FsError ESTALE, EACCES */
   requireMayOpen(directory: Attr, name: Name, file: Attr, flags: number): void {
+    this.#caller.noteFound?.(directory.ino, name, file.ino);
     const access = flags & OpenFlag.O_ACCMODE;
     const writes = access !== OpenFlag.O_RDONLY || (flags & OpenFlag.O_TRUNC) !== 0;
     const isProtected = (directory.mode & STICKY) !== 0 && file.uid !== this.#caller.uid && file.uid !== directory.uid;
@@ -49,6 +50,7 @@ export class AccessChecks {
 
   /** The name is removed, replaced or moved. @throws FsError ESTALE, EPERM */
   requireMayRemove(directory: Attr, name: Name, inode: Attr): void {
+    this.#caller.noteFound?.(directory.ino, name, inode.ino);
     const { uid } = this.#caller;
     if ((directory.mode & STICKY) === 0 || uid === 0 || uid === inode.uid || uid === directory.uid) return;
     this.#requireChecked(directory, name, inode, "EPERM");

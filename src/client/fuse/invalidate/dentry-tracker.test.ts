@@ -8,7 +8,7 @@ function recording(ttlMs = 60_000, notes = new SupervisedBars(new Uint8Array(SUP
     endName: async (directory, name) => void ended.push(`${directory}/${name}`),
     endAttributes: async (directory) => void ended.push(`attributes of ${directory}`),
   };
-  return { names: new KernelNames(ttlMs, kernel, null, notes), ended, notes };
+  return { names: new KernelNames(ttlMs, kernel, null, { barNotes: notes, retryingPids: new Int32Array(4) }), ended, notes };
 }
 
 test("exactly the names cached from a directory are invalidated, once each", async () => {
@@ -76,14 +76,12 @@ test("a call that holds the directory yields to the expiry once, and its other d
   const ending = names.end(1);
   expect(names.yieldTo([2])).toBe(false);
   expect(names.yieldTo([1, 2])).toBe(true);
-  expect([names.isFirstAttempt(9), names.isFirstAttempt(8), ended]).toEqual([false, true, []]);
+  expect([names.retrying.isFirstAttempt(9), names.retrying.isFirstAttempt(8), ended]).toEqual([false, true, []]);
   for (const call of calls) names.leave(call);
   await ending;
   await names.expiries.allOver();
   expect(ended).toEqual(["1/a", "2/b"]);
   expect(names.yieldTo([1])).toBe(false);
-  names.finished(9);
-  expect(names.isFirstAttempt(9)).toBe(true);
 });
 
 test.each([
@@ -93,7 +91,7 @@ test.each([
   ["the caller's pid is unseen", true, true, 0],
 ])("the directory is barred at once if %s", async (_what, isRepeatable, mayFail, pid) => {
   const { names, ended, notes } = recording();
-  names.repeats(8);
+  names.retrying.add(8);
   names.given(1, "a", 7);
   const call = names.enter(1, isRepeatable, pid);
   const ending = names.end(1);
@@ -154,6 +152,22 @@ test("before a handover all names expire, and none is cached until it is given u
   expect([ended, names.given(2, "b", 8)]).toEqual([["1/a"], false]);
   names.resume();
   expect(names.given(2, "b", 8)).toBe(true);
+});
+
+test("[UPGRADE-1] a handover also waits for a bar that a rename carries into another directory", async () => {
+  const { names } = recording();
+  names.given(1, "a", 7);
+  const calls = [names.enter(1, false, 9), names.enter(2, false, 9)];
+  const suspended = names.suspend().then(() => names.expiries.of(2));
+  names.expiries.bar(1);
+  names.moves(1, "a", 2, "b");
+  names.moved(1, 2, true);
+  names.leave(calls[0]);
+  await names.expiries.of(1).over;
+  await Bun.sleep(1);
+  expect(names.expiries.of(2).bar).toBe("raised");
+  names.leave(calls[1]);
+  expect(await suspended).toBeUndefined();
 });
 
 test("a waiter is woken by a call's reply, also with a concurrent call in the directory", async () => {

@@ -41,7 +41,14 @@ export class LastEntries {
   }
 
   /** Records an entry that is about to be sent in a reply. */
-  note(pid: number, directory: number, name: Name, ino: number, kind: LastEntry["kind"] = "other", listed: LastEntry["listed"] = null): void {
+  note(
+    pid: number,
+    directory: number,
+    name: Name,
+    ino: number,
+    kind: LastEntry["kind"] = "other",
+    listed: LastEntry["listed"] = null,
+  ): void {
     if (!this.#isNeeded) return;
     const atMs = requestNowMs();
     if (atMs - this.#sweptAtMs > REMEMBERED_MS) {
@@ -82,9 +89,14 @@ export class LastEntries {
     this.#lockedAtMs.set(directory, requestNowMs());
   }
 
+  /** Whether a change has got the directory's lock after this time, which lies less than REMEMBERED_MS back. */
+  wasLockedAfter(directory: number, atMs: number): boolean {
+    return (this.#lockedAtMs.get(directory) ?? atMs) > atMs;
+  }
+
   /** Whether the entry can be the source of a rename that is still running. A rename keeps the source's directory locked. */
   mayBeSource({ directory, atMs, hasGoneOn }: LastEntry): boolean {
-    return !hasGoneOn && (this.#lockedAtMs.get(directory) ?? atMs) <= atMs;
+    return !hasGoneOn && !this.wasLockedAfter(directory, atMs);
   }
 
   /** Records that the thread asks for attributes, which it does before a new path walk, and before a removal. */

@@ -11,7 +11,12 @@
 import type { Name } from "#client/fs/posix/vfs.ts";
 import { countingExpiry } from "#common/metrics/expired-waits.ts";
 
-/** Names with their inodes. null: the name is absent, or its inode is unknown. */
+/** In place of an inode number: the kernel has no dentry of the name that it would use without a lookup. */
+export const GONE = -1;
+/** In place of an inode number: the kernel may have a dentry that is outdated, or that an earlier process has given. */
+export const UNKNOWN = -2;
+
+/** Names with the inodes of their dentries. null: the dentry is negative. */
 export type CachedNames = Map<Name, number | null>;
 
 /** Keeps the bars for the next process, in case this one dies. The times are those of Date.now(), which both processes share. */
@@ -28,6 +33,10 @@ export interface Expiry {
   readonly over: Promise<void>;
   /** "inherited": an earlier process has barred the directory. Its names are unknown, so they can only time out. */
   readonly bar: "none" | "raised" | "inherited";
+  /** The number of notifications that the kernel has taken. */
+  readonly expiredCount: number;
+  /** The threads that have given way. They are known to hold no lock when they come back, so they can wait until the expiry is over. */
+  readonly turnedAway: Set<number>;
 }
 
 class RunningExpiry implements Expiry {
@@ -36,6 +45,8 @@ class RunningExpiry implements Expiry {
   readonly over = this.ended.promise;
   readonly unreachable = Promise.withResolvers<void>();
   bar: Expiry["bar"] = "none";
+  expiredCount = 0;
+  readonly turnedAway = new Set<number>();
   /** The number of unfinished calls of `add`. */
   parts = 0;
   /** When the last dentry times out, by performance.now(). */
@@ -67,9 +78,18 @@ export class NameExpiries {
     return this.#running.size === 0 ? undefined : this.#running.get(directory);
   }
 
-  /** Resolves when all present expiries are over. */
-  allOver(): Promise<unknown> {
-    return Promise.all(this.#running.values().map(({ over }) => over));
+  /** Resolves when no expiry is left. A rename can carry a dentry out of one, which starts another. */
+  async allOver(): Promise<void> {
+    while (this.#running.size > 0) await this.#anyOver();
+  }
+
+  /** Resolves when no name of this inode is being expired. */
+  async untilExpired(ino: number): Promise<void> {
+    while (this.#nameCounts.has(ino)) await this.#anyOver();
+  }
+
+  #anyOver(): Promise<void> {
+    return Promise.race(this.#running.values().map(({ over }) => over));
   }
 
   /** Resolves when no new call can use the dentries that are being expired in this directory. */
@@ -86,17 +106,34 @@ export class NameExpiries {
   /** Adds dentries, which time out at `untilMs`, to the directory's expiry. `notified` resolves when the kernel has expired them. */
   add(directory: number, names: CachedNames, untilMs: number, notified: Promise<unknown>): void {
     const expiry = this.#running.getOrInsertComputed(directory, () => new RunningExpiry());
-    for (const [name, ino] of names) {
-      this.#count(expiry.names.get(name) ?? null, -1);
-      this.#count(ino, 1);
-      expiry.names.set(name, ino);
-    }
+    for (const [name, ino] of names) this.#set(expiry, name, ino);
     expiry.parts++;
     expiry.untilMs = Math.max(expiry.untilMs, untilMs);
     if (expiry.bar !== "none") this.#note(directory, expiry);
     void countingExpiry("locked_names", notified, Math.max(0, untilMs - performance.now())).then(() => {
       if (--expiry.parts === 0) this.#end(directory, expiry);
     });
+  }
+
+  /** Records that the kernel has taken a name's notification. */
+  expired(directory: number, name: Name): void {
+    const expiry = this.#running.get(directory);
+    if (expiry === undefined) return;
+    expiry.expiredCount++;
+    // Another part may be for a dentry that a rename has moved here since.
+    if (expiry.parts === 1) this.retarget(directory, name, GONE);
+  }
+
+  /** Corrects the inode of a name, if that is being expired. */
+  retarget(directory: number, name: Name, ino: number | null): void {
+    const expiry = this.#running.size === 0 ? undefined : this.#running.get(directory);
+    if (expiry?.names.has(name) === true) this.#set(expiry, name, ino);
+  }
+
+  #set({ names }: RunningExpiry, name: Name, ino: number | null): void {
+    this.#count(names.get(name) ?? null, -1);
+    this.#count(ino, 1);
+    names.set(name, ino);
   }
 
   /** Bars a directory, if it has an expiry. */
@@ -125,7 +162,7 @@ export class NameExpiries {
   }
 
   #count(ino: number | null, change: number): void {
-    if (ino === null) return;
+    if (ino === null || ino < 0) return;
     const count = (this.#nameCounts.get(ino) ?? 0) + change;
     if (count === 0) this.#nameCounts.delete(ino);
     else this.#nameCounts.set(ino, count);

@@ -1,10 +1,12 @@
 /** Connects directory-changing calls, and replies that carry dentries, to dentry-tracker.ts. */
 import { FsError } from "#client/fs/posix/errno.ts";
-import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import type { Attr, Name, Place } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
-import type { OperationContext } from "./operation-context.ts";
+import { GONE, UNKNOWN } from "../invalidate/name-expiries.ts";
+import type { RequestCaller } from "../wire/requests.ts";
+import type { OperationContext, Requester } from "./operation-context.ts";
 
 /** A directory entry. `attr` is null for a negative one. */
 export interface NamedAttr {
@@ -28,6 +30,27 @@ export function giveName({ vfs, names }: OperationContext, pid: number, { direct
   return isHeld && names.given(directory, name, attr === null ? null : attr.ino);
 }
 
+/** Like giveName, for the entry that a call has created or opened. Its dentry replaces a negative one. */
+export function giveNewName(context: OperationContext, { pid, caller }: Requester, entry: NamedAttr): boolean {
+  const isCached = giveName(context, pid, entry);
+  if (!isCached) replaceDentry(context.names, caller, entry, context.names.dentryOf(entry.directory, entry.name), GONE);
+  return isCached;
+}
+
+/**
+ * Records that a change replaces the dentry `before` with `after`. The kernel does that only when the caller's thread runs again. Until then
+ * other threads can use the old dentry, which is right only if the change itself has found the name in that state.
+ */
+export function replaceDentry(
+  names: KernelNames,
+  caller: RequestCaller | null,
+  { directory, name }: Place,
+  before: number | null,
+  after: number | null,
+): void {
+  names.retarget(directory, name, before === GONE || before === caller?.foundAs(directory, name) ? after : UNKNOWN);
+}
+
 /** Runs a call during which the kernel holds these directories' locks. `isRepeatable`: the kernel retries it after ESTALE. */
 export function changing<T>(
   context: OperationContext,
@@ -44,13 +67,14 @@ export function changing<T>(
   };
   const fail = (error: unknown): never => {
     leave();
-    if (!(error instanceof FsError && error.code === "ESTALE")) names.finished(pid);
+    if (!(error instanceof FsError && error.code === "ESTALE")) names.retrying.delete(pid);
+    else for (const directory of directories) if (names.turnAway(directory, pid)) notifier.invalidateAttributesNow(directory);
     throw error;
   };
   const finish = (value: T): T => {
     for (const directory of directories) if (names.lateAttributes?.changed(directory, pid)) notifier.invalidateAttributesNow(directory);
     leave();
-    names.finished(pid);
+    names.retrying.delete(pid);
     return value;
   };
   try {

@@ -1,6 +1,8 @@
 /** LOOKUP. It is the most frequent request, so a name in the mount's cache takes no promise. */
-import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import { type Attr, type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
+import { GONE } from "../invalidate/name-expiries.ts";
 import { BODY } from "../wire/requests.ts";
 import { giveName, type NamedAttr } from "./directory-changes.ts";
 import { afterMove } from "./moved-directories.ts";
@@ -12,18 +14,28 @@ export interface LookedUp extends NamedAttr {
 }
 
 export function lookup(context: OperationContext): MaybePromise<LookedUp> {
-  const { vfs, request } = context;
+  const { vfs, request, names } = context;
   const { ino: directory, pid } = request;
   const name = request.lastName(BODY);
+  const atMs = requestNowMs();
+  // The kernel drops a negative dentry before it looks its name up again.
+  if (names.expiries.of(directory)?.names.get(name) === null) names.retarget(directory, name, GONE);
   const attr = vfs.lookup(directory, name, pid);
-  if (attr instanceof Promise) return attr.then((fetched) => found(context, pid, directory, name, fetched));
-  return found(context, pid, directory, name, attr);
+  if (attr instanceof Promise) return attr.then((fetched) => found(context, pid, atMs, directory, name, fetched));
+  return found(context, pid, atMs, directory, name, attr);
 }
 
-function found(context: OperationContext, pid: number, directory: number, name: Name, attr: Attr | null): MaybePromise<LookedUp> {
+function found(
+  context: OperationContext,
+  pid: number,
+  askedAtMs: number,
+  directory: number,
+  name: Name,
+  attr: Attr | null,
+): MaybePromise<LookedUp> {
   if (attr === null) return { directory, name, attr, placeholder: null };
   context.lookahead?.found(directory);
-  const racing = placeholderFor(context, pid, directory, name, attr);
+  const racing = placeholderFor(context, pid, askedAtMs, directory, name, attr);
   if (racing === null && attr.movedFrom == null) return shown(context, directory, name, attr);
   return afterRename(context, pid, { directory, name, attr }, racing);
 }
@@ -46,7 +58,9 @@ function shown({ pages, sizes }: OperationContext, directory: number, name: Name
 
 export function replyLookup(context: OperationContext, req: Requester, entry: LookedUp): number {
   const { attr, placeholder } = entry;
-  if (placeholder === null || attr === null) return context.replies.entry(req, attr, giveName(context, req.pid, entry));
+  const isCached = placeholder === null && giveName(context, req.pid, entry);
+  if (req.pid === UNSEEN_PID && attr !== null && !isCached) context.names.unseenLookups.note(attr.ino, entry, placeholder !== null);
+  if (placeholder === null || attr === null) return context.replies.entry(req, attr, isCached);
   context.names.lastEntries.note(req.pid, entry.directory, entry.name, attr.ino, "placeholder");
   return context.replies.placeholder(req, attr, placeholder === "silent");
 }

@@ -22,7 +22,7 @@ export function afterMove(context: OperationContext, pid: number, former: Place 
 }
 
 async function prepare(context: OperationContext, pid: number, former: Place): Promise<Placeholder | null> {
-  if (!progress.has(former) && context.names.isFirstAttempt(pid) && (await pathCallOf(pid)) === "rename") return "silent";
+  if (!progress.has(former) && context.names.retrying.isFirstAttempt(pid) && (await pathCallOf(pid)) === "rename") return "silent";
   const before = progress.get(former);
   const next = before === "looked up" ? drop(context, former) : (before ?? "looked up");
   progress.set(former, next);

@@ -10,6 +10,7 @@ import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   after,
+  type Caller,
   type ConflictingLock,
   type Name,
   type Offset,
@@ -22,11 +23,12 @@ import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { FLUSH_XATTR } from "#common/process/lifecycle/flush-request.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
+import { GONE } from "../invalidate/name-expiries.ts";
 import { bytesOf } from "../wire/replies.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import { beforeEntering } from "./directory-bar.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
-import { changing, giveAttributes, giveName, type NamedAttr } from "./directory-changes.ts";
+import { changing, giveAttributes, giveNewName, type NamedAttr, replaceDentry } from "./directory-changes.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
 import { type LookedUp, lookup, replyLookup } from "./lookup.ts";
@@ -68,10 +70,11 @@ function operation<T>(typed: TypedOperation<T>): Operation {
 }
 
 type EmptyCall = (context: OperationContext) => MaybePromise<void>;
+type Removal = (caller: Caller) => MaybePromise<void>;
 type Reply<T> = TypedOperation<T>["reply"];
 
 const replyOk: Reply<void> = ({ replies }, req) => replies.ok(req);
-const replyEntry: Reply<NamedAttr> = (context, req, named) => context.replies.entry(req, named.attr, giveName(context, req.pid, named));
+const replyEntry: Reply<NamedAttr> = (context, req, named) => context.replies.entry(req, named.attr, giveNewName(context, req, named));
 const replyAttr: Reply<Attr> = ({ replies }, req, attr) => replies.attr(req, attr);
 const replyXattr: Reply<XattrReply> = ({ replies }, req, response) =>
   typeof response === "number" ? replies.size(req, response) : replies.bytes(req, response);
@@ -143,35 +146,49 @@ function rename(context: OperationContext): MaybePromise<void> {
   const isHeld = (directory: number, of: Name): boolean => vfs.holdsName?.(directory, of, undefined) ?? true;
   const isExchange = (flags & RenameFlag.EXCHANGE) !== 0;
   const victim = isExchange ? undefined : names.lookedUp(request.pid, newParent, newName);
-  const [source, target] = [names.cachedAs(parent, name) ?? null, names.cachedAs(newParent, newName) ?? null];
-  const leave = (underName: number | null, underNewName: number | null): void => {
-    names.retarget(parent, name, underName);
-    names.retarget(newParent, newName, underNewName);
-  };
+  const [source, target] = [names.dentryOf(parent, name), names.dentryOf(newParent, newName)];
+  const who = caller();
   return changing(context, [parent, newParent], async () => {
     const movesTarget = isExchange && names.moves(newParent, newName, parent, name);
     const movesSource = names.moves(parent, name, newParent, newName);
     try {
-      await vfs.rename(caller(), parent, name, newParent, newName, flags, victim);
+      await vfs.rename(who, parent, name, newParent, newName, flags, victim);
     } catch (error) {
-      leave(source, target);
+      if (movesTarget) names.retarget(parent, name, source);
+      if (movesSource) names.retarget(newParent, newName, target);
       // The caller may now look for the file where the winner has put it.
-      if (target === null && error instanceof FsError && error.code === "ENOENT") await names.endAbsence(newParent, newName);
+      if ((target === null || target < 0) && error instanceof FsError && error.code === "ENOENT")
+        await names.endAbsence(newParent, newName);
       throw error;
     }
-    leave(isExchange ? target : null, source);
+    // The kernel takes no notification while the rename has the lock. One that was reported meanwhile has expired the source before.
+    const moved = movesTarget ? source : names.dentryOf(parent, name);
+    replaceDentry(names, who, { directory: parent, name }, moved, isExchange ? target : GONE);
+    replaceDentry(names, who, { directory: newParent, name: newName }, target, moved);
     if (movesSource) names.moved(parent, newParent, isHeld(newParent, newName));
     if (movesTarget) names.moved(newParent, parent, isHeld(parent, name));
   });
 }
 
 function rmdir(context: OperationContext): MaybePromise<void> {
-  const { vfs, request, caller, names } = context;
+  const { vfs, request, names } = context;
   const { ino: parent, pid } = request;
   const name = request.lastName(BODY);
   const victim = names.lookedUp(pid, parent, name) ?? names.cachedAs(parent, name);
   // The kernel locks the victim too.
-  return changing(context, victim === undefined ? [parent] : [parent, victim], () => vfs.rmdir(caller(), parent, name, victim));
+  const remove: Removal = (who) => vfs.rmdir(who, parent, name, victim);
+  return changing(context, victim === undefined ? [parent] : [parent, victim], () => removeName(context, parent, name, remove));
+}
+
+function unlink(context: OperationContext): MaybePromise<void> {
+  const { vfs, request } = context;
+  const [parent, name] = [request.ino, request.lastName(BODY)];
+  return changing(context, [parent], () => removeName(context, parent, name, (who) => vfs.unlink(who, parent, name)));
+}
+
+function removeName({ caller, names }: OperationContext, directory: number, name: Name, remove: Removal): MaybePromise<void> {
+  const who = caller();
+  return after(remove(who), () => replaceDentry(names, who, { directory, name }, names.dentryOf(directory, name), GONE));
 }
 
 function readDirectory({ vfs, request, directories }: OperationContext, plus: boolean): MaybePromise<DirectoryBuffer> {
@@ -226,13 +243,14 @@ export const OPERATIONS: readonly Operation[] = [
   operation<LookedUp>({ name: "lookup", call: lookup, reply: replyLookup }),
   operation<{ attr: Attr; isStatx: boolean }>({
     name: "getattr",
-    call: ({ vfs, request, names, pages, sizes, rollbacks }) => {
+    call: (context) => {
+      const { vfs, request, names, pages, sizes, rollbacks } = context;
       const isStatx = request.opcode === FUSE_STATX;
       const isForIo = (request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH) !== 0;
       const { ino, pid } = request;
       rollbacks.noteRequestOf(pid);
       names.lastEntries.noteGetattr(pid);
-      const current = beforeEntering(names, ino, pid)?.then(() => vfs.getattr(ino)) ?? vfs.getattr(ino);
+      const current = beforeEntering(context, ino, pid)?.then(() => vfs.getattr(ino)) ?? vfs.getattr(ino);
       const coherent = after(current, (attr) => pages.beforeSize(attr)?.then(() => attr) ?? attr);
       return after(coherent, (seen) => after(sizes.getattrReply(pid, seen, isForIo), (attr) => ({ attr, isStatx })));
     },
@@ -270,9 +288,7 @@ export const OPERATIONS: readonly Operation[] = [
     const name = request.lastName(BODY + k.fuse_link_in.SIZE);
     return { name, created: vfs.link(caller(), request.inoAt(BODY + k.fuse_link_in.oldnodeid), request.ino, name) };
   }),
-  empty("unlink", (context) =>
-    changing(context, [context.request.ino], ({ vfs, request, caller }) => vfs.unlink(caller(), request.ino, request.lastName(BODY))),
-  ),
+  empty("unlink", unlink),
   empty("rmdir", rmdir),
   empty("rename", rename),
 
@@ -281,7 +297,7 @@ export const OPERATIONS: readonly Operation[] = [
     call: (context) => changing(context, [context.request.ino], createFile),
     reply: (context, req, created) => {
       const { attr, opened, backingId } = created;
-      return context.replies.created(req, context.sizes.entryReply(attr), opened, backingId, giveName(context, req.pid, created));
+      return context.replies.created(req, context.sizes.entryReply(attr), opened, backingId, giveNewName(context, req, created));
     },
   }),
   operation<OpenReply>({

@@ -5,10 +5,13 @@
  * So a lookup gets a placeholder if its thread may be holding the same inode under an outdated name. The placeholder has the inode's
  * attributes and another node id. The kernel then sends the rename, and the node decides. The placeholder is never cached under a name. If the
  * call was no rename after all, its next request fails with ESTALE, and the kernel looks the name up again.
+ *
+ * Threads without a pid cannot be told apart, nor can their attempts. So any of them gets the placeholder, and its ESTALE waits until no
+ * rename can hold the outdated name. The second attempt then finds the real inode.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { FsError, isStale } from "#client/fs/posix/errno.ts";
-import { type Attr, type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
+import { type Attr, type Name, type Place, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { pathCallOf } from "#common/process/system/current-syscall.ts";
 import type { LastEntry } from "../invalidate/last-entries.ts";
@@ -22,11 +25,13 @@ export type Placeholder = "silent" | "probing";
 export function placeholderFor(
   context: OperationContext,
   pid: number,
+  askedAtMs: number,
   directory: number,
   name: Name,
   attr: Attr,
 ): Promise<Placeholder | null> | null {
-  if (pid === UNSEEN_PID || name === "." || name === "..") return null;
+  if (name === "." || name === "..") return null;
+  if (pid === UNSEEN_PID) return forUnseenThread(context, askedAtMs, directory, name, attr);
   const { lastEntries, expiries } = context.names;
   // The source came from the thread's previous lookup, or from a cached dentry. That cannot expire while the rename has its directory.
   const last = lastEntries.of(pid);
@@ -40,17 +45,43 @@ export function placeholderFor(
   return previous === null || isSameName ? null : unlessHardLink(context, pid, attr, previous);
 }
 
+function forUnseenThread(
+  context: OperationContext,
+  askedAtMs: number,
+  directory: number,
+  name: Name,
+  attr: Attr,
+): Promise<Placeholder | null> | null {
+  const { expiries, unseenLookups } = context.names;
+  const others = unseenLookups.sourcesOf(attr.ino, askedAtMs).filter((entry) => entry.directory !== directory || entry.name !== name);
+  // If the placeholder was the source's, the target must not get it too.
+  if (others[0]?.isPlaceholder === true) return null;
+  const placeholder = (attr.mode & FileType.MASK) === FileType.REGULAR ? "silent" : "probing";
+  if (expiries.hasOtherName(attr.ino, directory, name)) return Promise.resolve(placeholder);
+  if (others.length === 0) return null;
+  const outdated = others.map(async (entry) => {
+    if (hasLinks(attr) && (await stillExists(context, entry, attr.ino))) return false;
+    // The kernel repeats a lookup whose result differs from its dentry.
+    entry.atMs = entry.harmless === undefined ? performance.now() : entry.atMs;
+    return true;
+  });
+  return Promise.all(outdated).then((areOutdated) => (areOutdated.includes(true) ? placeholder : null));
+}
+
+function hasLinks({ nlink, mode }: Attr): boolean {
+  return nlink > 1 && (mode & FileType.MASK) !== FileType.DIRECTORY;
+}
+
 async function unlessHardLink(context: OperationContext, pid: number, attr: Attr, other: LastEntry): Promise<Placeholder | null> {
   // A recall that has arrived takes effect only then (fs/inodes/lease-recall.ts).
   await nextTurn();
   if (context.vfs.holdsName?.(other.directory, other.name, attr.ino) !== false) return null;
-  const hasLinks = attr.nlink > 1 && (attr.mode & FileType.MASK) !== FileType.DIRECTORY;
   const placeholder = await decide(context, pid, attr, true);
-  return placeholder !== null && hasLinks && (await stillExists(context, other)) ? null : placeholder;
+  return placeholder !== null && hasLinks(attr) && (await stillExists(context, other, attr.ino)) ? null : placeholder;
 }
 
 /** Asks the node about an entry that no lease covers. */
-async function stillExists({ vfs }: OperationContext, { directory, name, ino }: LastEntry): Promise<boolean> {
+async function stillExists({ vfs }: OperationContext, { directory, name }: Place, ino: number): Promise<boolean> {
   try {
     return (await vfs.lookup(directory, name))?.ino === ino;
   } catch (error) {
@@ -66,14 +97,18 @@ async function decide({ names }: OperationContext, pid: number, attr: Attr, foll
   const type = attr.mode & FileType.MASK;
   // Even a rename makes requests about the directories on its paths. A call may fail with ESTALE only once.
   const mayBeUsed = type === FileType.DIRECTORY || call === "unknown";
-  if (mayBeUsed && !followsLookup && !names.isFirstAttempt(pid)) return null;
+  if (mayBeUsed && !followsLookup && !names.retrying.isFirstAttempt(pid)) return null;
   return type !== FileType.REGULAR && call === "unknown" ? "probing" : "silent";
 }
 
-/** Fails a request about a placeholder. @throws FsError ESTALE */
-export function refusePlaceholder({ request, replies, names }: OperationContext): void {
+/** Fails a request about a placeholder, at once or through the result. null: it is about none. @throws FsError ESTALE */
+export function refusePlaceholder({ request, replies, names }: OperationContext): Promise<never> | null {
+  const { ino, pid, generation } = request;
   // A process of an earlier release may have given this generation to a file.
-  if (request.generation !== PLACEHOLDER_GENERATION || replies.settings.nodeIds.generation(request.ino) === PLACEHOLDER_GENERATION) return;
-  names.lastEntries.forget(request.pid);
-  throw new FsError("ESTALE");
+  if (generation !== PLACEHOLDER_GENERATION || replies.settings.nodeIds.generation(ino) === PLACEHOLDER_GENERATION) return null;
+  names.lastEntries.forget(pid);
+  if (pid !== UNSEEN_PID) throw new FsError("ESTALE");
+  return Promise.all([names.unseenLookups.untilHarmless(ino), names.expiries.untilExpired(ino)]).then(() => {
+    throw new FsError("ESTALE");
+  });
 }

@@ -1,0 +1,49 @@
+/** Decides which names the kernel may cache, and checks those that it has cached. */
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { Name, Vfs } from "../posix/vfs.ts";
+import { numberOf, type VolumeTable } from "../volume-table.ts";
+
+/**
+ * For this long after another mount's change of a directory, the kernel caches no absent names in it. That mount may soon create them, and
+ * an outdated name can stall the directory (fuse/ops/directory-bar.ts). It is the longest time that the kernel caches a name.
+ */
+const SETTLED_SECONDS = 5;
+
+/** See Vfs. */
+export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino: number | null | undefined): boolean {
+  // The node does not notify mounts when a namespace is created or deleted.
+  if (volumes.isSynthetic(parent)) return parent === ROOT_INO;
+  if (ino === null && volumes.snapshots?.mayProvide(name) === true) return false;
+  const { namespace, reserved, isSnapshot } = volumes.of(parent);
+  if (namespace.bypassesCache(numberOf(parent))) return true;
+  const entry = namespace.directories.heldEntry(numberOf(parent), name);
+  // The trash gains and loses names without the kernel's knowledge.
+  if (entry === undefined || reserved.hasNumber(numberOf(parent))) return false;
+  if (ino === null && !isSnapshot && isChangingElsewhere(namespace.peek(numberOf(parent)))) return false;
+  return ino === undefined || (entry.number === 0 ? null : namespace.mountIno(entry.number)) === ino;
+}
+
+function isChangingElsewhere(dir: Inode | undefined): boolean {
+  return dir !== undefined && !dir.directory.hasOwnChange && Math.abs(Date.now() / 1000 - dir.ctimeSec) < SETTLED_SECONDS;
+}
+
+/** See Vfs. */
+export async function currentInos(
+  volumes: VolumeTable,
+  vfs: Pick<Vfs, "lookup">,
+  parent: number,
+  names: readonly Name[],
+): Promise<(number | null)[]> {
+  const lookUp = async (name: Name): Promise<number | null> => (await vfs.lookup(parent, name))?.ino ?? null;
+  if (volumes.isSynthetic(parent)) return await Promise.all(names.map(lookUp));
+  const { namespace } = volumes.of(parent);
+  const dir = await namespace.getForLookup(numberOf(parent));
+  if (namespace.isStaged(dir)) return await Promise.all(names.map(lookUp));
+  // Lookups would take a request each, and leases that other mounts' changes must recall.
+  const only = names.map((name) => namespace.shard.nameHash(dir.number, name)).sort(Buffer.compare);
+  const want = { lease: false, region0MaxBytes: 0 };
+  const { entries, more } = await namespace.shard.list(dir, new Uint8Array(), { limit: only.length, inodes: false, want, only });
+  const found = new Map(entries.map(({ dentry }) => [dentry.name, namespace.mountIno(dentry.number)]));
+  return await Promise.all(names.map((name) => found.get(name) ?? (more ? lookUp(name) : null)));
+}
