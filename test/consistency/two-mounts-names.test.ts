@@ -98,7 +98,7 @@ together(
 );
 
 together(
-  "[SHARE-2] a listing has each name once that a rename on either mount replaces meanwhile",
+  "[SHARE-22] a listing has each name once that a rename on either mount replaces meanwhile",
   py`
     names = [f"rank-{i}" for i in range(600)]
     os.mkdir(f"{A}/out")
