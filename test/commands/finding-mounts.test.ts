@@ -35,7 +35,8 @@ const asNobody = (...command: string[]) =>
 
 test("[HOST-6] without the runtime directory, status reports an outage, and umount refuses to drop unflushed data", async () => {
   const path = await mounted("-o", "allow_other");
-  expect(await fromOutside("status", path)).toMatchObject({ status: 0, stdout: `${path}  ok\n` });
+  const { status, stdout } = await fromOutside("status", path);
+  expect([status, stdout.replace(/^ {2}sync +reaches this mount.*\n/m, "SYNC")]).toEqual([0, `${path}  ok\nSYNC`]);
   expect((await fromOutside("mount", "--replace", path)).stderr).toContain("has no control socket here");
   await runOk("bash", ["-c", "mkdir d; echo one > d/a"], { cwd: path });
   node.freeze();

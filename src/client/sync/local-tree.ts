@@ -454,7 +454,7 @@ class LocalFile extends LocalNode implements File {
   }
 
   async close(): Promise<void> {
-    // syncfs(2) does not reach a FUSE server.
+    // syncfs(2) may not reach a FUSE server.
     if (this.tree.isFuse) await this.sync();
     this.#isOpen = false;
     await this.tree.call("close", this.fd);
