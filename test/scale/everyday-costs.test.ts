@@ -56,8 +56,9 @@ function besideStatusFiles(count: number): Pattern {
       for step in range(12):
           for i in range(200, 200 + ${count}): put(f"{there}/{i}", b"%d" % step)
           for i in range(200, 200 + ${count}): assert get(f"{here}/{i}") == b"%d" % step
+      put(f"{there}/200", b"done")
     `,
-    work: 'for i in range(200): assert get(f"{here}/{i}") == content(i, 20_000)',
+    work: 'assert get(f"{here}/200") == b"done"\nfor i in range(200): assert get(f"{here}/{i}") == content(i, 20_000)',
     atMost: { requests: 19, mib: 1 },
   };
 }

@@ -1,0 +1,28 @@
+import { expect, test } from "bun:test";
+import type { Inode } from "./inode.ts";
+import { ReclaimedFiles } from "./reclaimed-files.ts";
+
+/** Misses each file once. Returns each renewal as the index of its miss and its number of names. */
+function renewals(reclaimed: ReclaimedFiles, files: readonly Inode[]): [number, number][] {
+  const found: [number, number][] = [];
+  for (const [index, file] of files.entries()) void reclaimed.missed(file, async (_dir, names) => void found.push([index, names.length]));
+  return found;
+}
+
+function directoryOf(count: number): Inode[] {
+  const namedIn = {};
+  return Array.from({ length: count }, (_, index) => ({ namedIn, name: `${index}`, isDirectory: false }) as Inode);
+}
+
+test("the files of each directory are renewed once, when the misses have paid for that", () => {
+  const [reclaimed, few, many] = [new ReclaimedFiles(), directoryOf(10), directoryOf(320)];
+  reclaimed.recalled([...few, ...many], true);
+  expect([renewals(reclaimed, few), renewals(reclaimed, many)]).toEqual([[[1, 10]], [[9, 320]]]);
+});
+
+test("files that have changed cause no renewal", () => {
+  const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(10)];
+  reclaimed.recalled(files, true);
+  reclaimed.recalled(files.slice(1), false);
+  expect(renewals(reclaimed, files)).toEqual([]);
+});
