@@ -117,6 +117,22 @@ describe.each([...MOUNT_KINDS])("on the mounts of a %s", (kind) => {
     expect(result).toBe("21");
   });
 
+  test("[MAP-1] two mounts write one SQLite database in WAL mode at once", async () => {
+    const result = await python(py`
+      import multiprocessing, sqlite3
+      def run(mount, *statements):
+          database = sqlite3.connect(f"{mount}/wal.db", timeout=600, isolation_level=None)
+          rows = [database.execute(statement).fetchone() for statement in statements]
+          database.close(); return rows
+      run(A, "pragma journal_mode=wal", "create table counter (n)", "insert into counter values (0)")
+      writers = [multiprocessing.Process(target=run, args=(mount, *15 * ["update counter set n = n + 1"])) for mount in MOUNTS]
+      for writer in writers: writer.start()
+      for writer in writers: writer.join()
+      print(run(B, "select n from counter", "pragma integrity_check"))
+    `);
+    expect(result).toBe("[(30,), ('ok',)]");
+  });
+
   test("[MAP-3] reads through O_RDWR descriptors and read-only mappings do not take turns", async () => {
     const requests = await python(py`
       content = os.urandom(400_000); creator = os.open(f"{A}/table", os.O_RDWR | os.O_CREAT); os.write(creator, content); os.fsync(creator)

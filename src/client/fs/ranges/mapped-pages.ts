@@ -51,7 +51,7 @@ export async function dropExposed({ kernel }: NamespaceCache, inode: Inode, rang
   const exposed = exposedPagesOf(inode);
   if (exposed === null || !exposed.overlaps(range)) return;
   const pages = pagesAround(range);
-  await exposed.drop(pages, async () => await kernel?.invalidateRange(inode.ino, pages.start, endOffsetOf(pages)));
+  await exposed.drop(pages, async () => await kernel?.writeBackRange?.(inode.ino, pages.start, endOffsetOf(pages)));
 }
 
 export function endOffsetOf({ end }: ByteRange): Offset {
@@ -187,7 +187,7 @@ export class MappedPages {
   async #dropInherited(number: number): Promise<void> {
     const { namespace, table } = this.#tools;
     await this.#attached.promise;
-    await namespace.kernel?.invalidateRange(namespace.mountIno(number), 0, FILE_MAX_BYTES);
+    await namespace.kernel?.writeBackRange?.(namespace.mountIno(number), 0, FILE_MAX_BYTES);
     const inode = namespace.peek(number);
     if (inode !== undefined) {
       table.fileOf(inode).claimed();
