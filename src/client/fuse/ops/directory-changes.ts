@@ -26,7 +26,7 @@ export function giveAttributes(names: KernelNames, pid: number, { ino, mode }: A
 export function giveName({ vfs, names }: OperationContext, pid: number, { directory, name, attr }: NamedAttr): boolean {
   if (attr === null) names.lastEntries.noteAbsent(pid, directory, name);
   else names.lastEntries.note(pid, directory, name, attr.ino, giveAttributes(names, pid, attr) ? "directory" : "other");
-  const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino) ?? true;
+  const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino, pid) ?? true;
   return isHeld && names.given(directory, name, attr === null ? null : attr.ino);
 }
 
