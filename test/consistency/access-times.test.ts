@@ -148,19 +148,21 @@ test("[ATTR-9] noatime, ro, chattr +A, snapshots and kiseki's commands leave ati
   expect(await inUse("spared")).toEqual(["f"]);
 });
 
-test("[ATTR-2, ATTR-8] staged files count as used, and stay staged", async () => {
+test("[ATTR-2, ATTR-8] staged files count as used, stay staged, and are not fetched by the next staging", async () => {
   await python("staged", 'fill(range(100)); fill(["large"], 1 << 20)');
   await using root = await TestMount.mount(node);
   const top = `${root.path}/staged`;
   const stage = (): Promise<string> => runOk(KISEKI, ["stage", top]);
   const epoch = (): Promise<string> => runOk("python3", ["-c", `${PRELUDE}\nepoch(here)`, top]);
   await stage();
+  const unchanged = await cost(stage);
   expect(await inUse("staged")).toEqual([]);
   expect(await cost(epoch)).toBeLessThan(6);
   expect(await inUse("staged")).toHaveLength(101);
   await runOk("flock", [`${top}/large`, "true"]);
   await runOk("sh", ["-c", 'for file in "$0"/*; do dd if="$file" iflag=nocache,noatime count=0 status=none; done', top]);
   expect(await cost(epoch)).toBe(0);
+  expect(await cost(stage)).toBeLessThanOrEqual(unchanged + 2);
 });
 
 test("[ATTR-2] reads update atime at a full quota", async () => {

@@ -1,7 +1,7 @@
 /**
  * The namespace's other pools, from which a staging copies in place of fetching. The node's listing decides what the new pool gets: an
- * inode is copied only if its encrypted attributes are the listed ones, and a chunk's id names its content. The pools are not held, so they
- * still give way to the new one. A pool that is corrupt or deleted only costs a fetch.
+ * inode is copied only if its attributes are the listed ones, apart from the atime, and a chunk's id names its content. The pools are not
+ * held, so they still give way to the new one. A pool that is corrupt or deleted only costs a fetch.
  */
 import { join } from "node:path";
 import type { StagedChunk, StagedChunkSource } from "#client/cache/disk/staging-disk.ts";
@@ -9,6 +9,7 @@ import { isOfNamespace, type Origin } from "#client/cache/kept/kept-record.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { FileId } from "#client/crypto/file-id.ts";
 import { carriedFileId } from "#client/crypto/record-seal.ts";
+import type { InodeAttributes } from "#client/fs/records/inode-record.ts";
 import { messageOf } from "#common/message-of.ts";
 import type { StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
@@ -16,7 +17,7 @@ import { isReadOverdue } from "#ffi/librt/timed-read.ts";
 import { PoolFiles } from "../data/pool-files.ts";
 import type { RecordSources } from "../fetch/walk.ts";
 import { type Manifest, ManifestError } from "../manifest/manifest.ts";
-import { type CopiedInode, readWhole } from "../manifest/put-whole.ts";
+import { type CopiedInode, readAccessed, readWhole } from "../manifest/put-whole.ts";
 import { StagedChunks } from "../serve/staged-chunks.ts";
 import type { KeeperOptions } from "./keeper-options.ts";
 import { KeptPool } from "./kept-pool.ts";
@@ -101,10 +102,10 @@ export class SourcePools implements RecordSources, StagedChunkSource, Disposable
     return this.#first(ino, (manifest) => manifest.inode(ino) && isSame(manifest.records.get(inodeKey(ino)))) !== null;
   }
 
-  copyOf(ino: number, attr: StoredRecord): CopiedInode | null {
+  copyOf(ino: number, attr: StoredRecord, attributes: InodeAttributes): CopiedInode | null {
     return this.#first(ino, (manifest) => {
       const row = manifest.inode(ino);
-      if (row?.version !== attr.version) return null;
+      if (row?.version !== attr.version) return row && readAccessed(manifest, row, attr, attributes);
       const copy = readWhole(manifest, row);
       // A namespace that was recovered, or created again, repeats its numbers and versions.
       if (Buffer.compare(copy.records[0]?.record.value ?? new Uint8Array(), attr.value) === 0) return copy;
