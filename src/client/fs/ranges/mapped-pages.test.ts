@@ -95,12 +95,12 @@ function refuseRanges(count: number): void {
 
 test("[MAP-1] at the node's limit of ranges, a page fault first returns those of other mappings, and then fails", async () => {
   const [old, next, refused] = [await mapped("old"), await mapped("next"), await mapped("refused")];
-  await mappings.store(old, "first");
-  await startOf("old");
-  await mappings.store(old, "second");
+  await mappings.store(old, "stored");
+  // This ends the exclusive lease, so the page takes a range.
+  await reader.stat("old");
   refuseRanges(1);
-  await mappings.store(next, "third");
-  expect([mappings.has(old), await startOf("old"), await startOf("next")]).toEqual([false, "second", "third."]);
+  await mappings.store(next, "later");
+  expect([mappings.has(old), await startOf("old"), await startOf("next")]).toEqual([false, "stored", "later."]);
   refuseRanges(2);
   expect(await outcomeOf(mappings.store(refused, "hidden"))).toBe("ENOLCK");
 });
