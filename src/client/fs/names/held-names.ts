@@ -1,34 +1,39 @@
 /** Decides which names the kernel may cache, and checks those that it has cached. */
 import { ROOT_INO } from "#common/protocol/limits.ts";
-import type { NamespaceCache } from "../inodes/namespace.ts";
-import { type Name, UNSEEN_PID, type Vfs } from "../posix/vfs.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { Name, Vfs } from "../posix/vfs.ts";
 import { numberOf, type VolumeTable } from "../volume-table.ts";
 
 /**
- * For this long after a change of a directory, the kernel caches no absent names in it. Another mount may soon create them, and
- * an outdated name can stall the directory (fuse/ops/directory-bar.ts). It is the longest time that the kernel caches a name.
+ * For this long after a change of a directory, more changes are likely, and a name that one of them outdates can stall the directory
+ * (fuse/ops/directory-bar.ts). It is the longest time that the kernel caches a name.
  */
 const SETTLED_SECONDS = 5;
 
 /** See Vfs. */
-export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino: number | null | undefined, pid: number): boolean {
+export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino: number | null | undefined): boolean {
   // The node does not notify mounts when a namespace is created or deleted.
   if (volumes.isSynthetic(parent)) return parent === ROOT_INO;
   if (ino === null && volumes.snapshots?.mayProvide(name) === true) return false;
-  const { namespace, reserved, isSnapshot } = volumes.of(parent);
+  const { namespace, reserved } = volumes.of(parent);
   if (namespace.bypassesCache(numberOf(parent))) return true;
   const entry = namespace.directories.heldEntry(numberOf(parent), name);
   // The trash gains and loses names without the kernel's knowledge.
   if (entry === undefined || reserved.hasNumber(numberOf(parent))) return false;
-  if (ino === null && !isSnapshot && maySoonGainNames(namespace, numberOf(parent), pid)) return false;
+  // A build keeps searching the directories that it writes, so this mount's own change does not count.
+  if (ino === null && justChanged(volumes, parent)?.directory.hasOwnChange === false) return false;
   return ino === undefined || (entry.number === 0 ? null : namespace.mountIno(entry.number)) === ino;
 }
 
-function maySoonGainNames(namespace: NamespaceCache, directory: number, pid: number): boolean {
-  const dir = namespace.peek(directory);
-  if (dir === undefined || Math.abs(Date.now() / 1000 - dir.ctimeSec) >= SETTLED_SECONDS) return false;
-  // A build keeps searching the directories that it writes. Its threads can give way to an expiry, unless they have no pid.
-  return !dir.directory.hasOwnChange || (pid === UNSEEN_PID && !namespace.order.isAlone);
+/** See Vfs. */
+export function isBusyDirectory(volumes: VolumeTable, ino: number): boolean {
+  return justChanged(volumes, ino) !== null && !volumes.of(ino).namespace.order.isAlone;
+}
+
+/** The cached directory, unless it is settled. */
+function justChanged(volumes: VolumeTable, ino: number): Inode | null {
+  const dir = volumes.cached(ino);
+  return dir !== undefined && !volumes.of(ino).isSnapshot && Math.abs(Date.now() / 1000 - dir.ctimeSec) < SETTLED_SECONDS ? dir : null;
 }
 
 /** See Vfs. */

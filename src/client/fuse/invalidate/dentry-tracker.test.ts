@@ -122,6 +122,17 @@ test("behind a call that never ends, the bar lasts until the names have timed ou
   expect(notes.bars).toEqual([]);
 });
 
+test("[SHARE-20] brief names bar their directory only briefly, also after a rename, unless it has a lasting name too", () => {
+  const { names } = recording();
+  expect([names.given(1, "a", 7, true), names.given(1, "absent", null, true)]).toEqual(["brief", false]);
+  names.given(3, "lasting", 8);
+  names.given(3, "a", 9, true);
+  const nowMs = performance.now();
+  names.moves(1, "a", 2, "b");
+  names.endAll();
+  expect([1, 2, 3].map((directory) => names.expiries.of(directory).untilMs <= nowMs + 1_500)).toEqual([true, true, false]);
+});
+
 test("a directory is not barred if the bar could not be noted", () => {
   const { names } = recording();
   const bars = Array.from({ length: 65 }, (_, i) => {

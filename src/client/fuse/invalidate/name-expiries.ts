@@ -33,6 +33,8 @@ export interface Expiry {
   readonly over: Promise<void>;
   /** "inherited": an earlier process has barred the directory. Its names are unknown, so they can only time out. */
   readonly bar: "none" | "raised" | "inherited";
+  /** When the last dentry times out, by performance.now(). */
+  readonly untilMs: number;
   /** The number of notifications that the kernel has taken. */
   readonly expiredCount: number;
   /** The threads that have given way. They are known to hold no lock when they come back, so they can wait until the expiry is over. */
@@ -49,7 +51,6 @@ class RunningExpiry implements Expiry {
   readonly turnedAway = new Set<number>();
   /** The number of unfinished calls of `add`. */
   parts = 0;
-  /** When the last dentry times out, by performance.now(). */
   untilMs = 0;
 }
 

@@ -29,6 +29,7 @@ export class DirectoryBuffer {
   #capacity = 0;
   #used = 0;
   #plus = false;
+  #isBrief = false;
 
   constructor(settings: ReplySettings, names: KernelNames, pages: PageCache) {
     this.#settings = settings;
@@ -36,8 +37,8 @@ export class DirectoryBuffer {
     this.#pages = pages;
   }
 
-  /** Resets the buffer for a READDIR or, with `plus`, a READDIRPLUS of `size` bytes. */
-  start(directory: number, size: number, plus: boolean): void {
+  /** Resets the buffer for a READDIR or, with `plus`, a READDIRPLUS of `size` bytes. `isBrief`: see DentryCaching. */
+  start(directory: number, size: number, plus: boolean, isBrief: boolean): void {
     this.#directory = directory;
     this.#endingCount = this.#names.endingCount;
     this.#capacity = Math.min(size, BUFFER_BYTES);
@@ -45,6 +46,7 @@ export class DirectoryBuffer {
     this.#subdirectories.length = 0;
     this.#inos = [];
     this.#plus = plus;
+    this.#isBrief = isBrief;
   }
 
   /** Bytes filled. */
@@ -63,8 +65,8 @@ export class DirectoryBuffer {
       // A zero node id means "no attributes given" here; for "." and ".." the kernel must not be given any.
       if (attr === null || name === "." || name === ".." || this.#pages.mayBeStale(ino)) bytes.fill(0, start, start + fuse_entry_out.SIZE);
       else {
-        const isCached = isHeld && this.#names.given(this.#directory, name, ino);
-        putEntry(words, start, attr, this.#settings, isCached);
+        const caching = isHeld && this.#names.given(this.#directory, name, ino, this.#isBrief);
+        putEntry(words, start, attr, this.#settings, caching);
         this.#inos.push(ino);
         if ((attr.mode & FileType.MASK) === FileType.DIRECTORY) this.#subdirectories.push(ino);
         listedAfterMove(attr.movedFrom);
@@ -109,9 +111,9 @@ export class DirectoryBufferPool {
     this.#pages = pages;
   }
 
-  take(directory: number, size: number, plus: boolean): DirectoryBuffer {
+  take(directory: number, size: number, plus: boolean, isBrief: boolean): DirectoryBuffer {
     const buffer = this.#free.pop() ?? new DirectoryBuffer(this.#settings, this.#names, this.#pages);
-    buffer.start(directory, size, plus);
+    buffer.start(directory, size, plus, isBrief);
     return buffer;
   }
 

@@ -1,10 +1,11 @@
 /** Connects directory-changing calls, and replies that carry dentries, to dentry-tracker.ts. */
 import { FsError } from "#client/fs/posix/errno.ts";
-import type { Attr, Name, Place } from "#client/fs/posix/vfs.ts";
+import { type Attr, type Name, type Place, UNSEEN_PID, type Vfs } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { GONE, UNKNOWN } from "../invalidate/name-expiries.ts";
+import type { DentryCaching } from "../wire/replies.ts";
 import type { RequestCaller } from "../wire/requests.ts";
 import type { OperationContext, Requester } from "./operation-context.ts";
 
@@ -22,19 +23,24 @@ export function giveAttributes(names: KernelNames, pid: number, { ino, mode }: A
   return isDirectory;
 }
 
+/** Threads without a pid cannot give way to an expiry, so a name that is likely to become outdated must time out soon. */
+export function cachesBriefly(vfs: Vfs, directory: number, pid: number): boolean {
+  return pid === UNSEEN_PID && vfs.isBusyDirectory?.(directory) === true;
+}
+
 /** Records an entry for the thread `pid`, and returns whether the kernel may cache its dentry. Call it in the same tick as the reply. */
-export function giveName({ vfs, names }: OperationContext, pid: number, { directory, name, attr }: NamedAttr): boolean {
+export function giveName({ vfs, names }: OperationContext, pid: number, { directory, name, attr }: NamedAttr): DentryCaching {
   if (attr === null) names.lastEntries.noteAbsent(pid, directory, name);
   else names.lastEntries.note(pid, directory, name, attr.ino, giveAttributes(names, pid, attr) ? "directory" : "other");
-  const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino, pid) ?? true;
-  return isHeld && names.given(directory, name, attr === null ? null : attr.ino);
+  const isHeld = vfs.holdsName?.(directory, name, attr === null ? null : attr.ino) ?? true;
+  return isHeld && names.given(directory, name, attr === null ? null : attr.ino, cachesBriefly(vfs, directory, pid));
 }
 
 /** Like giveName, for the entry that a call has created or opened. Its dentry replaces a negative one. */
-export function giveNewName(context: OperationContext, { pid, caller }: Requester, entry: NamedAttr): boolean {
-  const isCached = giveName(context, pid, entry);
-  if (!isCached) replaceDentry(context.names, caller, entry, context.names.dentryOf(entry.directory, entry.name), GONE);
-  return isCached;
+export function giveNewName(context: OperationContext, { pid, caller }: Requester, entry: NamedAttr): DentryCaching {
+  const caching = giveName(context, pid, entry);
+  if (caching === false) replaceDentry(context.names, caller, entry, context.names.dentryOf(entry.directory, entry.name), GONE);
+  return caching;
 }
 
 /**

@@ -58,9 +58,9 @@ function shown({ pages, sizes }: OperationContext, directory: number, name: Name
 
 export function replyLookup(context: OperationContext, req: Requester, entry: LookedUp): number {
   const { attr, placeholder } = entry;
-  const isCached = placeholder === null && giveName(context, req.pid, entry);
-  if (req.pid === UNSEEN_PID && attr !== null && !isCached) context.names.unseenLookups.note(attr.ino, entry, placeholder !== null);
-  if (placeholder === null || attr === null) return context.replies.entry(req, attr, isCached);
+  const caching = placeholder === null && giveName(context, req.pid, entry);
+  if (req.pid === UNSEEN_PID && attr !== null && caching === false) context.names.unseenLookups.note(attr.ino, entry, placeholder !== null);
+  if (placeholder === null || attr === null) return context.replies.entry(req, attr, caching);
   context.names.lastEntries.note(req.pid, entry.directory, entry.name, attr.ino, "placeholder");
   return context.replies.placeholder(req, attr, placeholder === "silent");
 }

@@ -28,7 +28,7 @@ import { bytesOf } from "../wire/replies.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import { beforeEntering } from "./directory-bar.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";
-import { changing, giveAttributes, giveNewName, type NamedAttr, replaceDentry } from "./directory-changes.ts";
+import { cachesBriefly, changing, giveAttributes, giveNewName, type NamedAttr, replaceDentry } from "./directory-changes.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
 import { type LookedUp, lookup, replyLookup } from "./lookup.ts";
@@ -192,7 +192,7 @@ function removeName({ caller, names }: OperationContext, directory: number, name
 }
 
 function readDirectory({ vfs, request, directories }: OperationContext, plus: boolean): MaybePromise<DirectoryBuffer> {
-  const buffer = directories.take(request.ino, request.u32(BODY + k.fuse_read_in.size), plus);
+  const buffer = directories.take(request.ino, request.u32(BODY + k.fuse_read_in.size), plus, cachesBriefly(vfs, request.ino, request.pid));
   const giveBack = (error: unknown): never => {
     directories.giveBack(buffer);
     throw error;
