@@ -4,7 +4,7 @@
  */
 import { NodeError, type NodeErrorCode } from "./errors.ts";
 import { OLDEST_RELEASE } from "./limits.ts";
-import type { OpName, RequestOf } from "./messages.ts";
+import type { RequestOf } from "./messages.ts";
 
 /** A peer of 0.10.0 looks for these flags in hello and in etcd, and silently does without a feature whose flag is missing. */
 const FLAGS = (
@@ -29,19 +29,8 @@ export function isOlderReleaseOf13(protocol: number, release: string): boolean {
 }
 
 /** A node of protocol 13 takes an update of access times as an ordinary delta, and recalls the inodes. It tracks no changed bytes. */
-function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
+export function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
   return { ...request, delta };
-}
-
-/** A node of protocol 13 grants no credit from the overdraft. */
-function creditOf13<Request extends RequestOf<"credit">>({ mayOverdraw: _, ...request }: Request): Omit<Request, "mayOverdraw"> {
-  return request;
-}
-
-/** The request without the fields that a node of protocol 13 lacks, or null if that node knows all fields of the operation. */
-export function requestOf13(op: OpName, request: RequestOf<OpName>): RequestOf<OpName> | null {
-  if (op === "commit") return commitOf13(request as RequestOf<"commit">);
-  return op === "credit" || op === "namespaceCredit" ? creditOf13(request as RequestOf<"credit">) : null;
 }
 
 /** An error of protocol 13 has its reason and its subject only in its text. */

@@ -1,4 +1,4 @@
-/** The unwritten ranges of one file that have a reservation. */
+/** The unwritten ranges of one file that fallocate(2) has reserved. */
 import type { Offset } from "../posix/vfs.ts";
 import { ExtentMap } from "../records/extent-map.ts";
 
@@ -15,19 +15,6 @@ export class ReservedRanges {
 
   get ranges(): [start: number, end: number][] {
     return this.#map.extents.map(({ start, end }) => [start, end]);
-  }
-
-  get count(): number {
-    return this.#map.extents.length;
-  }
-
-  /** The parts of [start, end) that are not reserved. */
-  gapsIn(start: number, end: number): { start: number; end: number }[] {
-    const gaps: { start: number; end: number }[] = [];
-    this.#map.visit(start, end, (from, to, range) => {
-      if (range === null) gaps.push({ start: from, end: to });
-    });
-    return gaps;
   }
 
   /** The reserved bytes in [start, end). */

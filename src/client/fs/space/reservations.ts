@@ -1,14 +1,11 @@
 /**
- * Space for fallocate(2) and mapped pages: unwritten file ranges, and an upper bound on their size at the node. It is part of the mount's
+ * Space that fallocate(2) has reserved: unwritten file ranges, and an upper bound on their size at the node. It is part of the mount's
  * credit (space-credit.ts), so unwritten reservations end with the mount.
  */
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { DirtyState } from "../inodes/dirty-state.ts";
 import { ReservedRanges } from "../inodes/reserved-ranges.ts";
 import type { Offset } from "../posix/vfs.ts";
-
-/** A file with the ranges of fallocate(2), or a group of its mapped pages. */
-export type Reserver = Pick<DirtyState, "reserved" | "reservedBytes">;
 
 /** Upper bounds on the node space that dirty data needs. */
 export interface OwedSizes {
@@ -41,28 +38,28 @@ export class Reservations {
   }
 
   /** The bytes of [start, end) that are not reserved yet. */
-  missingIn(reserver: Reserver, start: number, end: number): number {
-    return end - start - (reserver.reserved?.bytesIn(start, end) ?? 0);
+  missingIn(inode: DirtyState, start: number, end: number): number {
+    return end - start - (inode.reserved?.bytesIn(start, end) ?? 0);
   }
 
   /** The node space already reserved for this write. */
-  owedIn(reserver: Reserver, offset: Offset, length: number): number {
+  owedIn(inode: DirtyState, offset: Offset, length: number): number {
     if (this.#bytes === 0 || typeof offset !== "number") return 0;
-    const covered = reserver.reserved?.bytesIn(offset, offset + length) ?? 0;
+    const covered = inode.reserved?.bytesIn(offset, offset + length) ?? 0;
     return covered === 0 ? 0 : this.#owedFor(covered) + this.#sizes.onceBytes;
   }
 
-  add(reserver: Reserver, start: number, end: number): void {
-    this.#bytes -= reserver.reservedBytes;
-    reserver.reserved ??= new ReservedRanges();
-    reserver.reserved.add(start, end);
-    this.#bytes += reserver.reservedBytes;
+  add(inode: DirtyState, start: number, end: number): void {
+    this.#bytes -= inode.reservedBytes;
+    inode.reserved ??= new ReservedRanges();
+    inode.reserved.add(start, end);
+    this.#bytes += inode.reservedBytes;
   }
 
   /** Releases a range that was written, truncated or punched. */
-  remove(reserver: Reserver, start: Offset, end: Offset): void {
-    this.#bytes -= reserver.reservedBytes;
-    reserver.reserved?.remove(start, end);
-    this.#bytes += reserver.reservedBytes;
+  remove(inode: DirtyState, start: Offset, end: Offset): void {
+    this.#bytes -= inode.reservedBytes;
+    inode.reserved?.remove(start, end);
+    this.#bytes += inode.reservedBytes;
   }
 }

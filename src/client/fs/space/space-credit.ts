@@ -7,12 +7,12 @@
  */
 import { discard } from "#common/discard.ts";
 import { MIB } from "#common/protocol/limits.ts";
-import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
 import { toFsError } from "../shard/node-calls.ts";
 
 /** The credit that is requested beyond the need. At 500 MiB/s that is four requests a second, each with 250 ms for its response. */
-export const PORTION_BYTES = 256 * MIB;
+const PORTION_BYTES = 256 * MIB;
 /** After a smaller grant nothing is requested ahead: the node is nearly full, and each request would return less. */
 const AHEAD_MIN_BYTES = 32 * MIB;
 /** Unused credit is returned to the node after this time. */
@@ -28,7 +28,7 @@ export interface Owed {
 }
 
 /** Sends `credit` or `namespaceCredit`. */
-type CreditRequest = (request: RequestOf<"credit">) => Promise<ResponseOf<"credit">>;
+type CreditRequest = (bytes: number, needed: number) => Promise<ResponseOf<"credit">>;
 
 export class SpaceCredit {
   readonly #request: CreditRequest;
@@ -50,8 +50,6 @@ export class SpaceCredit {
   #isOwnDisk = false;
   /** The number of insufficient grants. Each invalidates cached statfs results. */
   refusals = 0;
-  /** Whether the last grant has shown that the node or the quota is nearly full, or null before the first. */
-  isShort: boolean | null = null;
 
   constructor(request: CreditRequest, owed: Owed, holder: "tenant" | "namespace") {
     this.#request = request;
@@ -93,12 +91,6 @@ export class SpaceCredit {
     if (this.spare < bytes && this.#refusal !== null) throw this.#refusal;
   }
 
-  /** Like obtain, for bytes that must not be refused: the node may grant them from the quota's overdraft. */
-  async overdraw(bytes: number): Promise<void> {
-    if (this.spare < bytes) await this.#ask(bytes, true);
-    if (this.spare < bytes && this.#refusal !== null) throw this.#refusal;
-  }
-
   /** Returns credit to the node that has not been used for this long. A former reservation can be of any size, so writes do not keep it. */
   rest(idleMs = IDLE_MS): void {
     if (this.#asking !== null || !this.#mayHold) return;
@@ -120,15 +112,14 @@ export class SpaceCredit {
   }
 
   /** Concurrent requests are serialized. */
-  #ask(bytes: number, mayOverdraw = false): Promise<void> {
+  #ask(bytes: number): Promise<void> {
     return this.#alone(async () => {
       const owed = this.#owed.bytes;
       const settled = this.#owed.settledBytes;
       const needed = owed + bytes;
       this.#mayHold = true;
       const wanted = needed + Math.max(0, this.spare) + PORTION_BYTES;
-      const { granted, overQuota } = await this.#call({ bytes: wanted, needed, ...(mayOverdraw && { mayOverdraw }) });
-      this.isShort = granted - needed < AHEAD_MIN_BYTES;
+      const { granted, overQuota } = await this.#call(wanted, needed);
       this.#grantedUntil = Math.max(this.#grantedUntil, granted + settled);
       this.#lastSpare = Math.max(0, this.spare);
       // The write that asked may still wait for its other credit.
@@ -145,7 +136,7 @@ export class SpaceCredit {
       const settled = this.#owed.settledBytes;
       this.#grantedUntil = owed + settled + spare;
       this.#lastSpare = spare;
-      const { granted } = await this.#call({ bytes: owed + spare, needed: owed });
+      const { granted } = await this.#call(owed + spare, owed);
       this.#grantedUntil = Math.min(this.#grantedUntil, granted + settled);
     });
   }
@@ -159,9 +150,9 @@ export class SpaceCredit {
     await asking;
   }
 
-  async #call(request: RequestOf<"credit">): Promise<{ granted: number; overQuota: boolean }> {
+  async #call(bytes: number, needed: number): Promise<{ granted: number; overQuota: boolean }> {
     try {
-      const response = await this.#request(request);
+      const response = await this.#request(bytes, needed);
       this.#isOwnDisk = response.isOwnDisk;
       return response;
     } catch (error) {
