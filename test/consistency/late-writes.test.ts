@@ -5,7 +5,7 @@ import { PosixLab, py } from "../support/posix/posix.ts";
 
 const lab = new PosixLab();
 
-test("[SHARE-14] a frozen mount's late write survives all changes that do not touch it", async () => {
+test("[SHARE-14, SHARE-23] a frozen mount's late write survives all changes that do not touch it", async () => {
   declareFault();
   const paused = await TestMount.mount(lab.node);
   const snippet = py`

@@ -246,7 +246,7 @@ test("[SHARE-11, SHARE-12] with consistency=cto the later flush wins, nothing st
   for (const mount of unordered) await mount.unmount();
 });
 
-test("[SHARE-14] a frozen mount's late flush is applied where it replaces nothing, and is otherwise recovered", async () => {
+test("[SHARE-14, SHARE-23] a frozen mount's late flush is applied where it replaces nothing, and is otherwise recovered", async () => {
   declareFault();
   const snippet = py`
     import glob

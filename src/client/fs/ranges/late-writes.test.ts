@@ -187,7 +187,7 @@ async function inGroups<T>(items: readonly T[], action: (item: T) => Promise<unk
 }
 
 test(
-  "[SHARE-14] a late write is rejected if another mount has changed its bytes, and only then",
+  "[SHARE-23] a late write is rejected if another mount has changed its bytes, and only then",
   async () => {
     using _ = spyOn(AgedFlushes.prototype, "start").mockImplementation(() => {});
     const node = await TestNode.start();

@@ -93,7 +93,7 @@ function refuseRanges(count: number): void {
   for (let i = 0; i < count; i++) lease.mockResolvedValueOnce({ granted: [], isWhole: false });
 }
 
-test("[MAP-1] at the node's limit of ranges, a page fault first returns those of other mappings, and then fails", async () => {
+test("[MAP-4] at the node's limit of ranges, a page fault first returns those of other mappings, and then fails", async () => {
   const [old, next, refused] = [await mapped("old"), await mapped("next"), await mapped("refused")];
   await mappings.store(old, "stored");
   // This ends the exclusive lease, so the page takes a range.
