@@ -103,6 +103,24 @@ describe.each([
     expect(lines).toEqual(["read: b'x'"]);
   });
 
+  test("[SHARE-17] a directory that another mount has just published works as a path, and as the target of cp and mv", async () => {
+    const lines = await onAll(
+      mounts,
+      py`
+        import subprocess
+        A, B = TOPS
+        for i, target in enumerate(["final", "out/final"] * 3):
+            a, b = f"{A}/{i}", f"{B}/{i}"
+            os.makedirs(f"{a}/out"); os.stat(f"{b}/out"); os.mkdir(f"{a}/tmp"); put(f"{a}/tmp/f.tmp"); put(f"{a}/own")
+            os.stat(f"{b}/tmp/f.tmp"); os.rename(f"{a}/tmp/f.tmp", f"{a}/tmp/f"); os.rename(f"{a}/tmp", f"{a}/{target}")
+            if i < 2: get(f"{b}/{target}/f")
+            else: subprocess.run(["cp" if i < 4 else "mv", f"{b}/own", f"{b}/{target}"], check=True)
+            show(i, sorted(os.listdir(f"{a}/{target}")))
+      `,
+    );
+    expect(lines).toEqual(["0: ['f']", "1: ['f']", ...[2, 3, 4, 5].map((i) => `${i}: ['f', 'own']`)]);
+  });
+
   test("[SHARE-17, DIFF-13] a directory that is moved away during its removal stays usable", async () => {
     const lines = await onAll(
       mounts,

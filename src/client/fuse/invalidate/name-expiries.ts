@@ -8,7 +8,7 @@
  *
  * An expiry is over when the kernel has taken its notifications, or when its dentries have timed out by themselves.
  */
-import type { Name } from "#client/fs/posix/vfs.ts";
+import type { Name, Place } from "#client/fs/posix/vfs.ts";
 import { countingExpiry } from "#common/metrics/expired-waits.ts";
 
 /** In place of an inode number: the kernel has no dentry of the name that it would use without a lookup. */
@@ -81,16 +81,7 @@ export class NameExpiries {
 
   /** Resolves when no expiry is left. A rename can carry a dentry out of one, which starts another. */
   async allOver(): Promise<void> {
-    while (this.#running.size > 0) await this.#anyOver();
-  }
-
-  /** Resolves when no name of this inode is being expired. */
-  async untilExpired(ino: number): Promise<void> {
-    while (this.#nameCounts.has(ino)) await this.#anyOver();
-  }
-
-  #anyOver(): Promise<void> {
-    return Promise.race(this.#running.values().map(({ over }) => over));
+    while (this.#running.size > 0) await Promise.all(this.#running.values().map(({ over }) => over));
   }
 
   /** Resolves when no new call can use the dentries that are being expired in this directory. */
@@ -102,6 +93,11 @@ export class NameExpiries {
   hasOtherName(ino: number, directory: number, name: Name): boolean {
     const count = this.#nameCounts.size === 0 ? undefined : this.#nameCounts.get(ino);
     return count !== undefined && count > Number(this.#running.get(directory)?.names.get(name) === ino);
+  }
+
+  /** The names of this inode that are being expired. It searches all names, so ask hasOtherName first. */
+  *namesOf(ino: number): Generator<Place> {
+    for (const [directory, { names }] of this.#running) for (const [name, cached] of names) if (cached === ino) yield { directory, name };
   }
 
   /** Adds dentries, which time out at `untilMs`, to the directory's expiry. `notified` resolves when the kernel has expired them. */

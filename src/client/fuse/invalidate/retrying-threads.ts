@@ -12,6 +12,8 @@ export class RetryingThreads {
   readonly #slots: Int32Array;
   /** The slot of each pid, the oldest first. */
   readonly #slotOf = new Map<number, number>();
+  /** When a call of a thread without a pid last failed with ESTALE. */
+  unseenAtMs = Number.NEGATIVE_INFINITY;
 
   /** `slots` may have the threads of a process that has died. */
   constructor(slots: Int32Array = new Int32Array(RETRYING_MAX)) {
@@ -30,6 +32,7 @@ export class RetryingThreads {
 
   /** Records that the thread's call fails with ESTALE, for any reason. */
   add(pid: number): void {
+    if (pid === UNSEEN_PID) this.unseenAtMs = performance.now();
     if (!this.isFirstAttempt(pid)) return;
     if (this.#slotOf.size === this.#slots.length) this.delete(this.#slotOf.keys().next().value ?? 0);
     const slot = this.#slots.indexOf(0);

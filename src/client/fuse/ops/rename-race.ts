@@ -6,17 +6,20 @@
  * attributes and another node id. The kernel then sends the rename, and the node decides. The placeholder is never cached under a name. If the
  * call was no rename after all, its next request fails with ESTALE, and the kernel looks the name up again.
  *
- * Threads without a pid cannot be told apart, nor can their attempts. So any of them gets the placeholder, and its ESTALE waits until no
- * rename can hold the outdated name. The second attempt then finds the real inode.
+ * Threads without a pid cannot be told apart, so the source may be any outdated name whose directory has stayed locked since. Nor can their
+ * attempts, so none of them gets a placeholder just after an ESTALE.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { FsError, isStale } from "#client/fs/posix/errno.ts";
 import { type Attr, type Name, type Place, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { pathCallOf } from "#common/process/system/current-syscall.ts";
-import type { LastEntry } from "../invalidate/last-entries.ts";
+import { type LastEntry, WAKE_UP_MS } from "../invalidate/last-entries.ts";
 import { PLACEHOLDER_GENERATION } from "../wire/node-ids.ts";
 import type { OperationContext } from "./operation-context.ts";
+
+/** Limit on the names of one inode that a lookup checks. Only a file with many hard links has more. */
+const UNSEEN_SOURCES_MAX = 8;
 
 /** "probing": the kernel must ask for the placeholder's attributes, so that no call enters it, or opens it as a FIFO. */
 export type Placeholder = "silent" | "probing";
@@ -52,20 +55,20 @@ function forUnseenThread(
   name: Name,
   attr: Attr,
 ): Promise<Placeholder | null> | null {
-  const { expiries, unseenLookups } = context.names;
-  const others = unseenLookups.sourcesOf(attr.ino, askedAtMs).filter((entry) => entry.directory !== directory || entry.name !== name);
+  const { names } = context;
+  const isOther = (place: Place): boolean => place.directory !== directory || place.name !== name;
+  const uncached = names.unseenLookups.sourcesOf(attr.ino, askedAtMs).filter(isOther);
+  const cached = names.expiries.hasOtherName(attr.ino, directory, name) ? names.expiries.namesOf(attr.ino).filter(isOther) : [];
+  const sources: Place[] = [...uncached, ...cached].slice(0, UNSEEN_SOURCES_MAX);
   // If the placeholder was the source's, the target must not get it too.
-  if (others[0]?.isPlaceholder === true) return null;
+  if (sources.length === 0 || uncached[0]?.isPlaceholder === true || askedAtMs < names.retrying.unseenAtMs + WAKE_UP_MS) return null;
+  const mayBeSource = async (place: Place): Promise<boolean> => {
+    if (hasLinks(attr) && (await stillExists(context, place, attr.ino))) return false;
+    // Most lookups hold their own directory's lock, so only that of another one tells anything.
+    return place.directory === directory || (await names.mayBeLockedBy(place.directory, askedAtMs));
+  };
   const placeholder = (attr.mode & FileType.MASK) === FileType.REGULAR ? "silent" : "probing";
-  if (expiries.hasOtherName(attr.ino, directory, name)) return Promise.resolve(placeholder);
-  if (others.length === 0) return null;
-  const outdated = others.map(async (entry) => {
-    if (hasLinks(attr) && (await stillExists(context, entry, attr.ino))) return false;
-    // The kernel repeats a lookup whose result differs from its dentry.
-    entry.atMs = entry.harmless === undefined ? performance.now() : entry.atMs;
-    return true;
-  });
-  return Promise.all(outdated).then((areOutdated) => (areOutdated.includes(true) ? placeholder : null));
+  return Promise.all(sources.map(mayBeSource)).then((found) => (found.includes(true) ? placeholder : null));
 }
 
 function hasLinks({ nlink, mode }: Attr): boolean {
@@ -101,14 +104,10 @@ async function decide({ names }: OperationContext, pid: number, attr: Attr, foll
   return type !== FileType.REGULAR && call === "unknown" ? "probing" : "silent";
 }
 
-/** Fails a request about a placeholder, at once or through the result. null: it is about none. @throws FsError ESTALE */
-export function refusePlaceholder({ request, replies, names }: OperationContext): Promise<never> | null {
-  const { ino, pid, generation } = request;
+/** Fails a request about a placeholder. @throws FsError ESTALE */
+export function refusePlaceholder({ request, replies, names }: OperationContext): void {
   // A process of an earlier release may have given this generation to a file.
-  if (generation !== PLACEHOLDER_GENERATION || replies.settings.nodeIds.generation(ino) === PLACEHOLDER_GENERATION) return null;
-  names.lastEntries.forget(pid);
-  if (pid !== UNSEEN_PID) throw new FsError("ESTALE");
-  return Promise.all([names.unseenLookups.untilHarmless(ino), names.expiries.untilExpired(ino)]).then(() => {
-    throw new FsError("ESTALE");
-  });
+  if (request.generation !== PLACEHOLDER_GENERATION || replies.settings.nodeIds.generation(request.ino) === PLACEHOLDER_GENERATION) return;
+  names.lastEntries.forget(request.pid);
+  throw new FsError("ESTALE");
 }
