@@ -44,6 +44,8 @@ export class LeaseRecall {
    * that follows them must not make the cache valid again.
    */
   overdue = 0;
+  /** When another mount last needed one of this namespace's leases, by performance.now(). */
+  neededAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(cache: InodeCache, table: InodeTable, removed: RemovedInodes) {
     this.#cache = cache;
@@ -53,6 +55,7 @@ export class LeaseRecall {
 
   /** Handles a recall. Resolves when neither this cache nor the kernel uses the old state of these inodes. */
   async recall(numbers: readonly number[], isReclaim = false): Promise<void> {
+    if (!isReclaim) this.neededAtMs = performance.now();
     const done = this.#invalidate(numbers, isReclaim);
     this.#running.set(numbers, done);
     try {
@@ -148,6 +151,7 @@ export class LeaseRecall {
 
   /** Another mount needs these exclusively leased inodes. Resolves when the node has their batches, and knows their dirty ranges. */
   async share(numbers: readonly number[]): Promise<void> {
+    this.neededAtMs = performance.now();
     await Promise.all([this.#flushBatches(numbers), this.#cache.order.share(numbers)]);
   }
 

@@ -9,6 +9,8 @@ import { numberOf, type VolumeTable } from "../volume-table.ts";
  * (fuse/ops/directory-bar.ts). It is the longest time that the kernel caches a name.
  */
 const SETTLED_SECONDS = 5;
+/** Another mount counts as active for this long after it has needed a lease, which outlasts the pauses within a job's step. */
+const COMPANY_MS = 60_000;
 
 /** See Vfs. */
 export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino: number | null | undefined): boolean {
@@ -27,7 +29,8 @@ export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino:
 
 /** See Vfs. */
 export function isBusyDirectory(volumes: VolumeTable, ino: number): boolean {
-  return justChanged(volumes, ino) !== null && !volumes.of(ino).namespace.order.isAlone;
+  const dir = justChanged(volumes, ino);
+  return dir !== null && (!dir.directory.hasOwnChange || performance.now() - volumes.of(ino).namespace.leases.neededAtMs < COMPANY_MS);
 }
 
 /** The cached directory, unless it is settled. */
