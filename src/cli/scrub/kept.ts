@@ -3,15 +3,13 @@ import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { evict, expire, isDue, type TtlOf } from "#client/cache/kept/kept-deletion.ts";
 import { KeptDirectory, type KeptEntry } from "#client/cache/kept/kept-directory.ts";
-import { extendTtl, type KeptTtl, recordedTtlMs, ttlForJobMs } from "#client/cache/kept/kept-ttl.ts";
+import { extendTtl, type KeptTtl, keptTtl, raiseDirectoryTtl, ttlForJobMs } from "#client/cache/kept/kept-ttl.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
 import { KEPT_BUILD } from "#client/cache/pool/cache-directory.ts";
 import { writableBytesAt } from "#client/cache/pool/space.ts";
 import { pushAll } from "#common/arrays.ts";
-import { ConfigError } from "#common/config/config-error.ts";
-import { configuredOption, optionLayers } from "#common/config/config-file.ts";
-import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
-import { expandHome, ownUserName } from "#common/config/syntax/accounts.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
 import { discard } from "#common/discard.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -21,6 +19,7 @@ import { humanBytes } from "../shared/output/quantities.ts";
 import { becomeOwner, scrubInChild } from "./as-owner.ts";
 import type { ScrubCommandOptions } from "./options.ts";
 import { usersKeptDirectories } from "./users-directories.ts";
+import { ttlForRoot } from "./users-ttl.ts";
 
 /** A user's directory must not stop root's timer. The next scrub continues a deletion that has taken longer. */
 const CHILD_TIMEOUT_MS = 120_000;
@@ -39,7 +38,7 @@ export function keptLimits({ cacheDir, cacheShared, cacheSharedTtl, makeSpace }:
   const wantedBytes = makeSpace === undefined ? 0 : parseSize(makeSpace);
   if (wantedBytes === null) throw new CommandError(ExitStatus.usage, `--make-space ${makeSpace}: expected a size, such as 500G`);
   const given = new GivenOptions(optionLayers(typed));
-  return { ttl: { ms: given.read("cache_shared_ttl") ?? KEPT_TTL_MS, isGiven: given.isOwn("cache_shared_ttl") }, wantedBytes };
+  return { ttl: keptTtl(given.read("cache_shared_ttl"), given.isOwn("cache_shared_ttl")), wantedBytes };
 }
 
 /** @throws CommandError */
@@ -75,31 +74,6 @@ async function scrubNamed(path: string, limits: KeptLimits, options: ScrubComman
   else if (options.json !== true && options.watch === undefined) process.stdout.write(`${printable(path)}: nothing to scrub\n`);
 }
 
-/** The cache_shared_ttl in the config.toml of the user that this process has become; null if it has none, infinite if it is unreadable. */
-function usersTtlMs(): number | null {
-  try {
-    return new GivenOptions([configuredOption("cache_shared_ttl", [expandHome(`~${ownUserName()}/.config/kiseki`)])]).read(
-      "cache_shared_ttl",
-    );
-  } catch (error) {
-    if (error instanceof ConfigError) return Number.POSITIVE_INFINITY;
-    throw error;
-  }
-}
-
-/** Root's own settings say nothing about a user's pools, so it deletes one only if it knows the user's time. */
-function ttlForRoot(directory: KeptDirectory, siteMs: number): TtlOf {
-  let configured: { readonly ms: number | null } | undefined;
-  return async ({ path, lastUseMs }) => {
-    const recordedMs = await recordedTtlMs(directory, path, siteMs);
-    const leastMs = recordedMs ?? siteMs;
-    // The timer runs every minute, and must not keep the users' home directories mounted.
-    if (Date.now() - lastUseMs < leastMs) return leastMs;
-    configured ??= { ms: usersTtlMs() };
-    return Math.max(leastMs, configured.ms ?? recordedMs ?? Number.POSITIVE_INFINITY);
-  };
-}
-
 /** `isForUser`: root has become the directory's owner. */
 async function scrubKept(
   directory: KeptDirectory,
@@ -110,12 +84,14 @@ async function scrubKept(
   const dryRun = options.dryRun === true;
   const hasFlag = options.cacheSharedTtl !== undefined;
   const ownTtl: TtlOf = async ({ path }) => (ttl.isGiven ? ttl.ms : await ttlForJobMs(directory, path, ttl));
-  const ttlOf = isForUser && !hasFlag ? ttlForRoot(directory, ttl.ms) : ownTtl;
+  const ttlOf = isForUser && !hasFlag ? ttlForRoot(directory, ttl.siteMs) : ownTtl;
   const pools: KeptEntry[] = dryRun ? [] : await expire(directory, ttlOf);
   if (dryRun) for (const entry of await directory.list()) if (await isDue(entry, ttlOf)) pools.push(entry);
   // A longer time in Slurm's settings must reach root's timer before a pool's next job. The flag holds for one command.
-  if (ttl.isGiven && !(hasFlag || isForUser || dryRun))
+  if (ttl.isGiven && !(hasFlag || isForUser || dryRun)) {
     for (const { path } of await directory.list()) await extendTtl(directory, path, ttl).catch(discard);
+    await raiseDirectoryTtl(directory, ttl).catch(discard);
+  }
   const missingBytes = wantedBytes === 0 ? 0 : wantedBytes - (await writableBytesAt(directory.path));
   if (missingBytes > 0) pushAll(pools, await evict(directory, missingBytes));
   const line = (entry: KeptEntry): string =>

@@ -2,9 +2,9 @@
 import { createHash } from "node:crypto";
 import { deleteGone } from "#client/cache/kept/kept-deletion.ts";
 import type { Origin } from "#client/cache/kept/kept-record.ts";
+import { keptTtl } from "#client/cache/kept/kept-ttl.ts";
 import { holdInBackground } from "#client/cache/kept/kept-users.ts";
 import type { KeptSettings } from "#client/staging/kept/keeper-options.ts";
-import { KEPT_TTL_MS } from "#common/config/mount-config.ts";
 import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
 import { nodeCacheLimitBytes } from "#common/protocol/model/policy.ts";
 import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.ts";
@@ -40,7 +40,7 @@ export function keptSettings(job: ClientJob, basis: CacheBasis): KeptSettings | 
     origin: () => originOf(job, session, address, snapshot),
     maxBytes: settings.cacheL2MaxBytes,
     directoryMaxBytes: (bytes) => Math.min(nodeCacheLimitBytes(policy, bytes), config.cacheDirMaxBytes ?? Number.POSITIVE_INFINITY),
-    ttl: { ms: config.cacheSharedTtlMs ?? KEPT_TTL_MS, isGiven: config.isCacheSharedTtlGiven === true },
+    ttl: keptTtl(config.cacheSharedTtlMs ?? null, config.isCacheSharedTtlGiven === true),
     fetchKeys: async () => updateKeys((await session.node.call("keyList", {})).response.keys),
     formerHolds: async () => (former == null ? [] : await former.heldPools()),
     noteHolds: (ids) => supervised?.keepHeldPools(ids),

@@ -6,6 +6,7 @@
  *         <id>.report      see kept-health.ts
  *         build/           an ordinary cache directory with the pools that are being filled, and their locks (staging/kept/dataset-lock.ts)
  *             .deleted/    the pools that are being deleted: kept-deletion.ts
+ *             ttl          see kept-ttl.ts
  *
  * A pool enters and leaves the directory by a rename under build/node.lock.
  */

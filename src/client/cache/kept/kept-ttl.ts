@@ -5,12 +5,17 @@
  *     ttl.<ms>     a time that the job was given
  *     ttl.site     the job had the time of the site's config.toml, or the default. A later change of those applies to the pool
  *
- * A pool of 0.10.0 or earlier has no such file. 0.10.0 recorded the last time that was given for a directory, in the link build/ttl.
+ * A pool of 0.10.0 or earlier has no such file. 0.10.0 recorded the last time that was given for a directory, in the link build/ttl,
+ * and applies it to all pools. So a job raises that link to its own time, for the case of a rollback.
  */
-import { readdir, readlink, writeFile } from "node:fs/promises";
+import { readdir, readlink, rename, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { maxOf } from "#common/arrays.ts";
 import { codeOf } from "#common/code-of.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { configuredOption } from "#common/config/config-file.ts";
+import { SITE_DIRECTORY } from "#common/config/credentials-path.ts";
+import { GivenOptions, KEPT_TTL_MS } from "#common/config/mount-config.ts";
 import type { KeptDirectory } from "./kept-directory.ts";
 
 const PREFIX = "ttl.";
@@ -23,6 +28,24 @@ export interface KeptTtl {
   readonly ms: number;
   /** False for the default and for the site's config.toml. */
   readonly isGiven: boolean;
+  /** The time of the site's config.toml, or the default. */
+  readonly siteMs: number;
+}
+
+/** The cache_shared_ttl of the config.toml in a directory; null if it has none, infinite if it is unreadable. */
+export function configuredTtlMs(directory: string): number | null {
+  try {
+    return new GivenOptions([configuredOption("cache_shared_ttl", [directory])]).read("cache_shared_ttl");
+  } catch (error) {
+    if (error instanceof ConfigError) return Number.POSITIVE_INFINITY;
+    throw error;
+  }
+}
+
+/** `configuredMs` is the process's cache_shared_ttl, or null for the default. */
+export function keptTtl(configuredMs: number | null, isGiven: boolean): KeptTtl {
+  const ms = configuredMs ?? KEPT_TTL_MS;
+  return { ms, isGiven, siteMs: isGiven ? (configuredTtlMs(SITE_DIRECTORY) ?? KEPT_TTL_MS) : ms };
 }
 
 /** A time in milliseconds, or SITE. */
@@ -33,15 +56,29 @@ async function recordsIn(poolPath: string): Promise<Recorded[]> {
   return names.flatMap((name) => RECORD_PATTERN.exec(name)?.[1] ?? []).map((text) => (text === SITE ? SITE : Number(text)));
 }
 
-/** The settings that a pool was staged or used with. It is empty if they are unknown. */
-async function settingsOf({ build }: KeptDirectory, poolPath: string): Promise<Recorded[]> {
-  const records = await recordsIn(poolPath);
-  if (records.length > 0) return records;
+async function linkedTtlMs({ build }: KeptDirectory): Promise<number | null> {
   const text = await readlink(join(build.path, DIRECTORY_LINK)).catch((error: unknown) =>
     codeOf(error) === "ENOENT" ? "" : Promise.reject(error),
   );
+  return /^\d+$/.test(text) ? Number(text) : null;
+}
+
+/** Keeps a scrub of 0.10.0 from deleting the job's pools before its time. @throws a system error */
+export async function raiseDirectoryTtl(directory: KeptDirectory, { ms, isGiven, siteMs }: KeptTtl): Promise<void> {
+  if (!isGiven || Math.round(ms) <= ((await linkedTtlMs(directory)) ?? siteMs)) return;
+  const link = join(directory.build.path, DIRECTORY_LINK);
+  const next = `${link}.${crypto.randomUUID()}`;
+  await symlink(String(Math.round(ms)), next);
+  await rename(next, link);
+}
+
+/** The settings that a pool was staged or used with. It is empty if they are unknown. */
+async function settingsOf(directory: KeptDirectory, poolPath: string): Promise<Recorded[]> {
+  const records = await recordsIn(poolPath);
+  if (records.length > 0) return records;
+  const linkedMs = await linkedTtlMs(directory);
   // A shorter time than the site's may have been that of another pool's job.
-  return /^\d+$/.test(text) ? [Number(text), SITE] : [];
+  return linkedMs === null ? [] : [linkedMs, SITE];
 }
 
 async function record(poolPath: string, setting: Recorded): Promise<void> {
@@ -59,7 +96,8 @@ export function recordFirstTtl(poolPath: string, ttl: KeptTtl): Promise<void> {
 export async function extendTtl(directory: KeptDirectory, poolPath: string, ttl: KeptTtl): Promise<void> {
   const [known, own] = [await settingsOf(directory, poolPath), settingOf(ttl)];
   const covers = (setting: Recorded): boolean => setting === own || (setting !== SITE && own !== SITE && setting > own);
-  if (known.some(covers)) return;
+  // The link may hold this job's own time, and a job of 0.10.0 can lower it.
+  if ((await recordsIn(poolPath)).some(covers)) return;
   // A first record hides the directory's link, and must not shorten the time of a pool of an earlier release.
   for (const setting of new Set<Recorded>([...(known.length === 0 ? [SITE] : known), own])) await record(poolPath, setting);
 }
@@ -74,9 +112,7 @@ export async function recordedTtlMs(directory: KeptDirectory, poolPath: string, 
 }
 
 /** The time after which a job with this setting deletes an unused pool, which may be another job's. */
-export async function ttlForJobMs(directory: KeptDirectory, poolPath: string, { ms, isGiven }: KeptTtl): Promise<number> {
-  if (!isGiven) return (await recordedTtlMs(directory, poolPath, ms)) ?? ms;
-  // The job's own time hides the site's, and says nothing about the pools of other jobs.
-  const unknownMs = Number.POSITIVE_INFINITY;
-  return Math.max(ms, (await recordedTtlMs(directory, poolPath, unknownMs)) ?? unknownMs);
+export async function ttlForJobMs(directory: KeptDirectory, poolPath: string, { ms, isGiven, siteMs }: KeptTtl): Promise<number> {
+  const recordedMs = (await recordedTtlMs(directory, poolPath, siteMs)) ?? siteMs;
+  return isGiven ? Math.max(ms, recordedMs) : recordedMs;
 }
