@@ -6,12 +6,11 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { CHANGED_RANGES_MAX } from "#common/protocol/limits.ts";
 import type { ChangedFile, Delta } from "#common/protocol/messages.ts";
 import { inodeOfKey, isInodePrefix, isRegionKey } from "#common/protocol/model/record-keys.ts";
-import { QueueSet } from "#common/queue-map.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Change } from "./change.ts";
 
-/** The files that are remembered, so that their next commits need no second request. */
-const ASKED_FILES_MAX = 1_024;
+/** How long all commits name their bytes once the node has asked. A killed job leaves many files of which it would ask. */
+const TELLING_MS = 60_000;
 
 /** The files whose bytes a change alters. If it touches a file's regions without naming the bytes, as a repair does, those are unknown. */
 export function changedFilesOf({ changed, isRelocation, puts = [], deletes = [], deletePrefixes = [] }: Change): ChangedFile[] {
@@ -22,18 +21,17 @@ export function changedFilesOf({ changed, isRelocation, puts = [], deletes = [],
 }
 
 export class ChangedRanges {
-  readonly #asked = new QueueSet<number>();
+  #tellsUntilMs = 0;
 
   /** Commits a delta, and repeats that with its ranges if the node asks for them. `mayTell` false: the node learns no offsets even then. */
   async send<T>(delta: Delta, mayTell: boolean, commit: (delta: Delta) => Promise<T>): Promise<T> {
     const files = delta.changed ?? [];
     if (files.length === 0) return await commit(delta);
     try {
-      if (!files.some(({ ino }) => this.#asked.has(ino))) return await commit({ ...delta, changed: null });
+      if (performance.now() >= this.#tellsUntilMs) return await commit({ ...delta, changed: null });
     } catch (error) {
       if (!(error instanceof FsError && error.cause instanceof NodeError && error.cause.code === "lapsed")) throw error;
-      for (const { ino } of files) this.#asked.add(ino);
-      while (this.#asked.size > ASKED_FILES_MAX) this.#asked.delete(this.#asked.oldest as number);
+      this.#tellsUntilMs = performance.now() + TELLING_MS;
     }
     return await commit({ ...delta, changed: limited(files, mayTell ? CHANGED_RANGES_MAX : 0) });
   }

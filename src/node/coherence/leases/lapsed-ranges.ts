@@ -2,7 +2,7 @@
  * Tracks which bytes other sessions change after a silent session's ranges have *lapsed*. When that session returns, it applies its
  * buffered writes only if their bytes are unchanged (src/client/fs/ranges/dirty-ranges.ts). One for each tenant.
  *
- * Records are encrypted, so only a commit can tell which bytes it changes. It withholds that, unless it is refused here.
+ * Records are encrypted, so only a commit can tell which bytes it changes. It withholds that, unless its mount was recently refused here.
  * All of this lives in memory, and is limited. A byte whose fate is not known for certain is "unknown", never "unchanged".
  */
 import { NodeError } from "#common/protocol/errors.ts";
