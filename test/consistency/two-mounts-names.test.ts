@@ -119,7 +119,9 @@ together(
 test("[SHARE-20] the kernel caches an absent name after this mount's change of the directory, and not after another mount's", async () => {
   const probe = (top: string): Promise<string[]> => lab.python(`${top}/absent`, `for _ in range(50): os.path.exists("config")`);
   const lookups = async (top: string): Promise<number> => (await requestsDuring(top, () => probe(top))).lookup ?? 0;
-  await lab.python(lab.mount.path, `os.mkdir("absent"); put("absent/f")`);
+  await lab.python(lab.mount.path, `os.mkdir("absent")`);
+  expect(await lookups(lab.mount.path)).toBeLessThan(10);
+  await lab.python(lab.mount.path, `put("absent/f")`);
   expect(await lookups(lab.mount.path)).toBeLessThan(10);
   await until(async () => {
     await lab.python(lab.mount.path, `put("absent/g"); os.unlink("absent/g")`);

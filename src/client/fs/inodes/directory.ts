@@ -53,8 +53,8 @@ export class Directory {
   isLeased = false;
   /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
   changes = 0;
-  /** This mount has changed the entries since they were last dropped, so no other mount has changed them later. */
-  hasOwnChange = false;
+  /** What this mount has done last to the directory. null: nothing since its entries were dropped, so another mount may have changed it. */
+  lastOwnChange: "creation" | "entry" | null = null;
   #isComplete = false;
   /** The cursor of nextToLease. */
   #toLease: Iterator<DirectoryEntry, undefined> | null = null;
@@ -157,7 +157,7 @@ export class Directory {
   /** Applies this client's own change. A null `entry` removes the name. */
   apply(name: Name, entry: DirectoryEntry | null): void {
     this.changes++;
-    this.hasOwnChange = true;
+    this.lastOwnChange = "entry";
     this.#put(name, entry);
   }
 
@@ -263,7 +263,7 @@ export class Directory {
     this.#absentCount = 0;
     this.#isComplete = false;
     this.isLeased = false;
-    this.hasOwnChange = false;
+    this.lastOwnChange = null;
     this.missCount = 0;
     this.resets++;
     this.readOpenCount = 0;

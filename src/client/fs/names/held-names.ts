@@ -23,20 +23,26 @@ export function holdsName(volumes: VolumeTable, parent: number, name: Name, ino:
   // The trash gains and loses names without the kernel's knowledge.
   if (entry === undefined || reserved.hasNumber(numberOf(parent))) return false;
   // A build keeps searching the directories that it writes, so this mount's own change does not count.
-  if (ino === null && justChanged(volumes, parent)?.directory.hasOwnChange === false) return false;
+  if (ino === null && justChanged(volumes, parent)?.directory.lastOwnChange === null) return false;
   return ino === undefined || (entry.number === 0 ? null : namespace.mountIno(entry.number)) === ino;
 }
 
 /** See Vfs. */
 export function isBusyDirectory(volumes: VolumeTable, ino: number): boolean {
   const dir = justChanged(volumes, ino);
-  return dir !== null && (!dir.directory.hasOwnChange || performance.now() - volumes.of(ino).namespace.leases.neededAtMs < COMPANY_MS);
+  // A new directory is where other mounts meet this one for the first time.
+  return (
+    dir !== null &&
+    (dir.directory.lastOwnChange !== "entry" || performance.now() - volumes.of(ino).namespace.leases.neededAtMs < COMPANY_MS)
+  );
 }
 
 /** The cached directory, unless it is settled. */
 function justChanged(volumes: VolumeTable, ino: number): Inode | null {
   const dir = volumes.cached(ino);
-  return dir !== undefined && !volumes.of(ino).isSnapshot && Math.abs(Date.now() / 1000 - dir.ctimeSec) < SETTLED_SECONDS ? dir : null;
+  if (dir === undefined || volumes.of(ino).isSnapshot) return null;
+  const changedSec = dir.counters !== null && dir.counters.bumps > 0 ? dir.counters.mtimeSec : dir.ctimeSec;
+  return Math.abs(Date.now() / 1000 - changedSec) < SETTLED_SECONDS ? dir : null;
 }
 
 /** See Vfs. */

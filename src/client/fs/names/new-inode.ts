@@ -99,6 +99,7 @@ export class NewInode {
       const { directory } = inode;
       directory.isLeased = leased;
       directory.markComplete(0);
+      directory.lastOwnChange = "creation";
       if (!leased) directory.forget();
     } else {
       inode.content.allRegionsKnown = true;

@@ -124,7 +124,7 @@ test("behind a call that never ends, the bar lasts until the names have timed ou
 
 test("[SHARE-20] brief names bar their directory only briefly, also after a rename, unless it has a lasting name too", () => {
   const { names } = recording();
-  expect([names.given(1, "a", 7, true), names.given(1, "absent", null, true)]).toEqual(["brief", false]);
+  expect([names.given(1, "a", 7, true), names.given(1, "absent", null, true)]).toEqual(["brief", "brief"]);
   names.given(3, "lasting", 8);
   names.given(3, "a", 9, true);
   const nowMs = performance.now();

@@ -16,6 +16,8 @@ const NAMES_MAX = 4;
 export interface UnseenEntry extends Place {
   readonly isPlaceholder: boolean;
   readonly atMs: number;
+  /** The longest time that a possible target's lookup has taken. The kernel repeats that lookup if it differs from its dentry. */
+  waitedMs: number;
 }
 
 export class UnseenLookups {
@@ -33,7 +35,7 @@ export class UnseenLookups {
     const atMs = requestNowMs();
     const others = this.#byInode.get(ino)?.filter((entry) => entry.directory !== directory || entry.name !== name) ?? [];
     this.#byInode.delete(ino);
-    this.#byInode.set(ino, [{ directory, name, isPlaceholder, atMs }, ...others.slice(0, NAMES_MAX - 1)]);
+    this.#byInode.set(ino, [{ directory, name, isPlaceholder, atMs, waitedMs: 0 }, ...others.slice(0, NAMES_MAX - 1)]);
     this.#byInode.trimTo(INODES_MAX);
     this.#byDirectory.getOrInsertComputed(directory, () => ({ givenAtMs: 0, passedAtMs: 0 })).givenAtMs = atMs;
     this.#byDirectory.trimTo(INODES_MAX);
@@ -47,7 +49,9 @@ export class UnseenLookups {
 
   /** The inode's entries, the latest first, that can be the source of a rename which has asked for its target at `askedAtMs`. */
   sourcesOf(ino: number, askedAtMs: number): UnseenEntry[] {
-    return this.#byInode.get(ino)?.filter(({ directory, atMs }) => this.#mayBeSource(directory, atMs, askedAtMs)) ?? [];
+    return (
+      this.#byInode.get(ino)?.filter(({ directory, atMs, waitedMs }) => this.#mayBeSource(directory, atMs, askedAtMs - waitedMs)) ?? []
+    );
   }
 
   /** Whether an entry of this directory can be the source of a rename. */

@@ -68,7 +68,10 @@ function forUnseenThread(
     return place.directory === directory || (await names.mayBeLockedBy(place.directory, askedAtMs));
   };
   const placeholder = (attr.mode & FileType.MASK) === FileType.REGULAR ? "silent" : "probing";
-  return Promise.all(sources.map(mayBeSource)).then((found) => (found.includes(true) ? placeholder : null));
+  return Promise.all(sources.map(mayBeSource)).then((found) => {
+    for (const entry of uncached) entry.waitedMs = Math.max(entry.waitedMs, performance.now() - askedAtMs);
+    return found.includes(true) ? placeholder : null;
+  });
 }
 
 function hasLinks({ nlink, mode }: Attr): boolean {
