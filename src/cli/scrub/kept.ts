@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { evict, expire, isDue, type TtlOf } from "#client/cache/kept/kept-deletion.ts";
 import { KeptDirectory, type KeptEntry } from "#client/cache/kept/kept-directory.ts";
-import { extendTtl, type KeptTtl, keptTtl, raiseDirectoryTtl, ttlForJobMs } from "#client/cache/kept/kept-ttl.ts";
+import { extendTtl, type KeptTtl, keptTtl, ttlForJobMs } from "#client/cache/kept/kept-ttl.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
 import { KEPT_BUILD } from "#client/cache/pool/cache-directory.ts";
 import { writableBytesAt } from "#client/cache/pool/space.ts";
@@ -84,14 +84,12 @@ async function scrubKept(
   const dryRun = options.dryRun === true;
   const hasFlag = options.cacheSharedTtl !== undefined;
   const ownTtl: TtlOf = async ({ path }) => (ttl.isGiven ? ttl.ms : await ttlForJobMs(directory, path, ttl));
-  const ttlOf = isForUser && !hasFlag ? ttlForRoot(directory, ttl.siteMs) : ownTtl;
+  const ttlOf = isForUser && !hasFlag ? ttlForRoot(directory, Math.max(ttl.ms, ttl.siteMs)) : ownTtl;
   const pools: KeptEntry[] = dryRun ? [] : await expire(directory, ttlOf);
   if (dryRun) for (const entry of await directory.list()) if (await isDue(entry, ttlOf)) pools.push(entry);
   // A longer time in Slurm's settings must reach root's timer before a pool's next job. The flag holds for one command.
-  if (ttl.isGiven && !(hasFlag || isForUser || dryRun)) {
+  if (ttl.isGiven && !(hasFlag || isForUser || dryRun))
     for (const { path } of await directory.list()) await extendTtl(directory, path, ttl).catch(discard);
-    await raiseDirectoryTtl(directory, ttl).catch(discard);
-  }
   const missingBytes = wantedBytes === 0 ? 0 : wantedBytes - (await writableBytesAt(directory.path));
   if (missingBytes > 0) pushAll(pools, await evict(directory, missingBytes));
   const line = (entry: KeptEntry): string =>

@@ -5,10 +5,9 @@
  *     ttl.<ms>     a time that the job was given
  *     ttl.site     the job had the time of the site's config.toml, or the default. A later change of those applies to the pool
  *
- * A pool of 0.10.0 or earlier has no such file. 0.10.0 recorded the last time that was given for a directory, in the link build/ttl,
- * and applies it to all pools. So a job raises that link to its own time, for the case of a rollback.
+ * A pool of 0.10.0 or earlier has no such file. 0.10.0 recorded the last time that was given for a directory, in the link build/ttl.
  */
-import { readdir, readlink, rename, symlink, writeFile } from "node:fs/promises";
+import { readdir, readlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { maxOf } from "#common/arrays.ts";
 import { codeOf } from "#common/code-of.ts";
@@ -63,15 +62,6 @@ async function linkedTtlMs({ build }: KeptDirectory): Promise<number | null> {
   return /^\d+$/.test(text) ? Number(text) : null;
 }
 
-/** Keeps a scrub of 0.10.0 from deleting the job's pools before its time. @throws a system error */
-export async function raiseDirectoryTtl(directory: KeptDirectory, { ms, isGiven, siteMs }: KeptTtl): Promise<void> {
-  if (!isGiven || Math.round(ms) <= ((await linkedTtlMs(directory)) ?? siteMs)) return;
-  const link = join(directory.build.path, DIRECTORY_LINK);
-  const next = `${link}.${crypto.randomUUID()}`;
-  await symlink(String(Math.round(ms)), next);
-  await rename(next, link);
-}
-
 /** The settings that a pool was staged or used with. It is empty if they are unknown. */
 async function settingsOf(directory: KeptDirectory, poolPath: string): Promise<Recorded[]> {
   const records = await recordsIn(poolPath);
@@ -96,7 +86,7 @@ export function recordFirstTtl(poolPath: string, ttl: KeptTtl): Promise<void> {
 export async function extendTtl(directory: KeptDirectory, poolPath: string, ttl: KeptTtl): Promise<void> {
   const [known, own] = [await settingsOf(directory, poolPath), settingOf(ttl)];
   const covers = (setting: Recorded): boolean => setting === own || (setting !== SITE && own !== SITE && setting > own);
-  // The link may hold this job's own time, and a job of 0.10.0 can lower it.
+  // The link is no record, because a job of 0.10.0 can lower it.
   if ((await recordsIn(poolPath)).some(covers)) return;
   // A first record hides the directory's link, and must not shorten the time of a pool of an earlier release.
   for (const setting of new Set<Recorded>([...(known.length === 0 ? [SITE] : known), own])) await record(poolPath, setting);
