@@ -62,9 +62,9 @@ export class Mounted implements AsyncDisposable {
     return await Bun.spawn(["umount", ...flags, this.path], { stdio: ["ignore", "ignore", "ignore"] }).exited;
   }
 
-  /** The server's log. Resolves when the server has exited. */
+  /** The server's log, without the line on the features that this machine's kernel lacks. Resolves when the server has exited. */
   get log(): Promise<string> {
-    return this.#stderr;
+    return this.#stderr.then((text) => text.replace(/^info: using fallbacks for this kernel.*?^}\n/ms, ""));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
