@@ -39,20 +39,6 @@ test("[KEPT-12] an unchanged snapshot, a subdirectory and a parent fetch only wh
   await expectWhole(shared, "v2");
 });
 
-test("[KEPT-12, ATTR-8] files whose atime has changed are copied from the previous snapshot's pool", async () => {
-  const shared = sharedPath();
-  await using live = await TestMount.mount(site.node);
-  const eachLabel = (command: string) => runOk("sh", ["-ec", `${command} train/labels/*; sync .`], { cwd: live.path });
-  await eachLabel("touch -a -d '40 days ago'");
-  await site.admin("snapshot", "create", "kiseki://default", "unread");
-  await site.keep(shared, "kiseki://default@unread/train");
-  await eachLabel("cksum");
-  expect(await runOk("find", [join(live.path, "train"), "-atime", "+30"])).toBe("");
-  await site.admin("snapshot", "create", "kiseki://default", "read");
-  expect(await site.cost(() => site.keep(shared, "kiseki://default@read/train"))).toBeLessThan(0.02);
-  await expectWhole(shared, "read");
-});
-
 test("[KEPT-12] a corrupt source costs only a fetch, and is reported to its owner", async () => {
   allowWarnings("a block fails its checksum", "a kept pool is corrupt");
   for (const [suffix, at] of [
@@ -166,3 +152,18 @@ longTest(
     expect((await keep("many-2")) / first).toBeLessThan(CHANGES_MAX);
   },
 );
+
+// This comes last, because it changes every label of the live tree.
+test("[KEPT-12, ATTR-8] files whose atime has changed are copied from the previous snapshot's pool", async () => {
+  const shared = sharedPath();
+  await using live = await TestMount.mount(site.node);
+  const eachLabel = (command: string) => runOk("sh", ["-ec", `${command} train/labels/*; sync .`], { cwd: live.path });
+  await eachLabel("touch -a -d '40 days ago'");
+  await site.admin("snapshot", "create", "kiseki://default", "unread");
+  await site.keep(shared, "kiseki://default@unread/train");
+  await eachLabel("cksum");
+  expect(await runOk("find", [join(live.path, "train"), "-atime", "+30"])).toBe("");
+  await site.admin("snapshot", "create", "kiseki://default", "read");
+  expect(await site.cost(() => site.keep(shared, "kiseki://default@read/train"))).toBeLessThan(0.02);
+  await expectWhole(shared, "read");
+});
