@@ -12,7 +12,7 @@ import { durationMs, findStall, followsChangeOfCachedName } from "./stalls.ts";
 export const ENTRY_TIMEOUT_MS = 5_000;
 /** A call that waits for names to time out takes up to 5.5 s. A busy machine alone can cause 3 s. */
 const CALL_MAX_MS = 4_000;
-/** A mount that sees no pids may wait for the timeout of a cached name that has really changed (LIMITS.md). */
+/** A mount that cannot read its callers' stacks may wait for the timeout of a cached name that has really changed (LIMITS.md). */
 const TIMED_OUT_MAX_MS = ENTRY_TIMEOUT_MS + 1_000;
 /** Longer than the 10 s after which the node cuts off a client, so that a report tells a stall from a hang. */
 const HANG_MS = 15_000;
@@ -32,8 +32,8 @@ interface Struck {
 
 interface Mounts {
   readonly hasTrash?: boolean;
-  /** Whether the mounts cannot see their callers' pids. */
-  readonly hidesPids?: boolean;
+  /** Whether the mounts cannot read their callers' kernel stacks. */
+  readonly hidesStacks?: boolean;
 }
 
 export interface Played {
@@ -54,12 +54,12 @@ export class Rounds {
   readonly #callers: Callers;
   readonly #paths: readonly string[];
   readonly #hasTrash: boolean;
-  readonly #hidesPids: boolean;
+  readonly #hidesStacks: boolean;
 
   /** `paths` has a directory for each mount. */
-  constructor(callers: Callers, paths: readonly string[], { hasTrash = false, hidesPids = false }: Mounts = {}) {
+  constructor(callers: Callers, paths: readonly string[], { hasTrash = false, hidesStacks = false }: Mounts = {}) {
     this.#callers = callers;
-    this.#hidesPids = hidesPids;
+    this.#hidesStacks = hidesStacks;
     this.#paths = paths;
     this.#hasTrash = hasTrash;
   }
@@ -88,7 +88,7 @@ export class Rounds {
     const { disturbed = [], restarted } = fault ?? {};
     const note = (violation: string | null): void => void (violation !== null && this.violations.push(`${title}: ${violation}`));
     const limitOf = (call: Call): number =>
-      this.#hidesPids && followsChangeOfCachedName(call, { tree: round.tree, calls: outcome.calls }, creator)
+      this.#hidesStacks && followsChangeOfCachedName(call, { tree: round.tree, calls: outcome.calls }, creator)
         ? TIMED_OUT_MAX_MS
         : CALL_MAX_MS;
     note(findStall(outcome, fault === undefined ? limitOf : () => HANG_IN_FAULT_MS));

@@ -51,7 +51,7 @@ class Site {
     this.#mounts = mounts;
     this.#account = callers.account;
     const paths = mounts.map(({ path }) => path);
-    this.#rounds = new Rounds(callers, paths, { hasTrash: job.hasTrash, hidesPids: job.kind === "sidecar" });
+    this.#rounds = new Rounds(callers, paths, { hasTrash: job.hasTrash, hidesStacks: job.kind !== "root" });
     this.#notifier = job.notificationDelayMs ? new SlowNotifier(job.notificationDelayMs) : null;
     this.#chance = new Chance(job.seed);
   }
