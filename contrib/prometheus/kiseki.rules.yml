@@ -70,6 +70,12 @@ groups:
         expr: time() - (kiseki_node_collection_timestamp_seconds > 0) > 3600
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }}: no garbage collection has completed for {{ $value | humanizeDuration }}" }
+      # Each site that was seen in the last week needs a node that reports a recent backup, so this also fires if all its nodes are down.
+      - alert: KisekiBackupMissing
+        expr: count by (cluster) (last_over_time(kiseki_node_full_backup_timestamp_seconds[7d])) unless on (cluster) time() - kiseki_node_full_backup_timestamp_seconds < 2 * 86400 or absent_over_time(kiseki_node_full_backup_timestamp_seconds[7d])
+        for: 1h
+        labels: { severity: warning }
+        annotations: { summary: "no node reports a good full backup from the last two days{{ with $labels.cluster }} for {{ . }}{{ end }}" }
       - alert: KisekiDeletionStopped
         expr: kiseki_node_stopped_sweeps > 0 or kiseki_node_store_held == 0
         for: 15m

@@ -18,6 +18,7 @@ const AS_ALICE = "--cert alice.pem --cacert alice.pem";
 const isRevoked = (file: string) => ({ check: `is_refused revoked kiseki ls kiseki://default/ --credentials ${file}` });
 const NEW_PASSPHRASE = ["secret", "secret"];
 const REPEATED = { isRepeated: true };
+const IN_PACKAGES = { runBy: "test/packaging/package.test.ts" };
 const ON_DEMAND = { runBy: "test/vm/hosts.long.test.ts" };
 
 export const GUIDES: Readonly<Record<string, Guide>> = {
@@ -209,6 +210,9 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     commands: {
       "kiseki mount": hasLabels("/mnt/data/train"),
       "kiseki fsck": hasResults,
+      "install -d -o kiseki": IN_PACKAGES,
+      "backup.env": IN_PACKAGES,
+      "kiseki-backup.": IN_PACKAGES,
       "chown --reference": { check: "kiseki fsck /mnt/data --data" },
     },
     longFrom: "an unused bucket prefix",

@@ -122,9 +122,31 @@ test("the alert for leases fires for lasting reclaims or refusals, and not for a
   await expectAlerts(input, { eval_time: "20m", alertname: "KisekiLeasesNearLimit", exp_alerts: alerts });
 });
 
-async function expectAlerts(input: object[], fired: object): Promise<void> {
+test("the alert for backups fires for a site with an old one, with none, or without a node, and if nothing reports", async () => {
+  const input = [
+    ["recent", "a", "170000x50"],
+    ["recent", "down", "1x10 stale"],
+    ["old", "b", "1x50"],
+    ["never", "c", "0x50"],
+    ["silent", "d", "100000x46 stale"],
+  ].map(([cluster, instance, values]) => ({
+    series: `kiseki_node_full_backup_timestamp_seconds{cluster="${cluster}",instance="${instance}"}`,
+    values,
+  }));
+  const summary = "no node reports a good full backup from the last two days";
+  const alerts = ["old", "never", "silent"].map((cluster) => ({
+    exp_labels: { severity: "warning", cluster },
+    exp_annotations: { summary: `${summary} for ${cluster}` },
+  }));
+  await expectAlerts(input, { eval_time: "50h", alertname: "KisekiBackupMissing", exp_alerts: alerts }, "1h");
+  const absent = { exp_labels: { severity: "warning" }, exp_annotations: { summary } };
+  await expectAlerts([], { eval_time: "2h", alertname: "KisekiBackupMissing", exp_alerts: [absent] }, "1h");
+});
+
+async function expectAlerts(input: object[], fired: object, interval = "1m"): Promise<void> {
   const file = join(tempDirectory(), "test.json");
   const rules = join(import.meta.dir, "../../contrib/prometheus/kiseki.rules.yml");
-  writeFileSync(file, JSON.stringify({ rule_files: [rules], tests: [{ interval: "1m", input_series: input, alert_rule_test: [fired] }] }));
+  const tests = [{ interval, input_series: input, alert_rule_test: [fired] }];
+  writeFileSync(file, JSON.stringify({ rule_files: [rules], evaluation_interval: interval, tests }));
   expect(await run("promtool", ["test", "rules", file])).toMatchObject({ status: 0, stderr: "" });
 }

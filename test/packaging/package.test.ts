@@ -44,6 +44,8 @@ test.each([
     expect.arrayContaining([...named.map((path) => join(root, "usr/share/kiseki", path)), join(manual, "docs/use/SLURM.md")]),
   );
   expect(wanted.filter((path) => !existsSync(path))).toEqual([]);
+  for (const unit of ["kiseki-backup.service", "kiseki-backup.timer"])
+    expect(readFileSync(join(root, "usr/lib/systemd/system", unit), "utf8")).not.toContain("/usr/local/");
   for (const script of ["prolog.sh", "task-prolog.sh", "epilog.sh"]) {
     expect(statSync(join(root, "usr/share/kiseki/slurm", script)).mode & 0o777).toBe(0o755);
   }
@@ -194,6 +196,7 @@ async function underSystemd(script: string) {
   const directory = tempDirectory("systemd-");
   mkdirSync(join(directory, "disk"));
   copyFileSync(join(import.meta.dir, "../systemd", script), join(directory, "script"));
+  copyFileSync(join(REPO, "docs/operate/RECOVERY.md"), join(directory, "RECOVERY.md"));
   for (const name of readdirSync(PACKAGES)) {
     if (name.endsWith("_amd64.deb")) copyFileSync(join(PACKAGES, name), join(directory, "kiseki.deb"));
     if (name.endsWith(".x86_64.rpm")) copyFileSync(join(PACKAGES, name), join(directory, "kiseki.rpm"));
@@ -214,6 +217,20 @@ test("under systemd: node, mounts by unit and by fstab, scrubs, restarts after a
     "systemd knows the new processes",
     "after it: active active active ",
     "written last",
+    "",
+  ]);
+  expect(result).toMatchObject({ status: 0, stderr: "" });
+});
+
+test("under systemd, backups are off without a destination, and the timer makes one as the manual sets it up", async () => {
+  const result = await underSystemd("backups.sh");
+  expect(result.stdout.split("\n")).toEqual([
+    "timer: disabled",
+    "no destination: inactive, 0 backups",
+    "root's directory: failed, 0 backups",
+    "in /var/tmp: inactive, 1 backups",
+    "by the timer: 1 namespace",
+    "purged: inactive",
     "",
   ]);
   expect(result).toMatchObject({ status: 0, stderr: "" });

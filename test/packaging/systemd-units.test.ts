@@ -24,6 +24,8 @@ afterAll(cleanUp);
 
 test("the units match the documentation", () => {
   expect(UNITS).toEqual([
+    "kiseki-backup.service",
+    "kiseki-backup.timer",
     "kiseki-cache-scrub-boot.service",
     "kiseki-cache-scrub.service",
     "kiseki-cache-scrub.timer",

@@ -10,9 +10,13 @@ export function registerBackup(program: Command): void {
       "Back up a running node or cluster. Each backup is a complete point-in-time copy. Backups share their chunks, so only new chunks are copied.",
     )
     .requiredOption("--data-dir <dir>", "data directory of the node, on this host")
-    .option("--cluster <file>", "cluster file: back up the whole cluster; --data-dir is then that of any node on this host")
+    .option(
+      "--cluster <file>",
+      "cluster file: back up the whole cluster; --data-dir is then that of any node on this host, and the file has the defaults of the S3 options",
+    )
     .requiredOption("--to <place>", "backup directory, or s3://BUCKET/PREFIX")
     .option("--keep <n>", "afterwards, delete all but the newest n backups (default: delete none)")
+    .option("--retries <n>", "with --cluster: repeat the backup up to n times if a failover ends it (default: 0)")
     .option("--verify", "also read the chunks that earlier backups have stored, and replace corrupt ones")
     .option("--force", "continue even if a tenant of the previous backup now has no namespace, or other keys");
   withS3Options(backup)

@@ -2,10 +2,10 @@
 
 /** Connection settings for an S3 store. */
 export interface PlaceOptions {
-  readonly s3Endpoint?: string;
-  readonly s3Region?: string;
-  readonly s3Credentials?: string;
-  readonly insecureStore?: boolean;
+  readonly s3Endpoint?: string | undefined;
+  readonly s3Region?: string | undefined;
+  readonly s3Credentials?: string | undefined;
+  readonly insecureStore?: boolean | undefined;
 }
 
 export interface BackupOptions extends PlaceOptions {
@@ -13,6 +13,7 @@ export interface BackupOptions extends PlaceOptions {
   readonly cluster?: string;
   readonly to: string;
   readonly keep?: string;
+  readonly retries?: string;
   readonly verify?: boolean;
   readonly force?: boolean;
   readonly json?: boolean;

@@ -24,6 +24,10 @@ const CONNECTION_CODES = new Map([
 /** These errors repeat the words of another process or of the user, so no limit of this process is their cause. */
 const RELAYED_ERRORS = ["CommandError", "ConfigError", "ControlError", "NodeError", "TransportError"];
 
+/** These errors name their own remedy, or concern the access to an object store, which no check of the node's data repairs. */
+const NEEDS_NO_VERIFY =
+  /; (see: |restore it |check the disk)|no credentials for the S3 store|the object store \S+ (refused|can't be reached):/;
+
 function transportFailure(error: TransportError): Failure {
   const text = error.message.replace(/\bE[A-Z]{4,}\b/g, (code) => CONNECTION_CODES.get(code) ?? code);
   switch (error.kind) {
@@ -81,9 +85,7 @@ function nodeFailure(error: NodeError): Failure {
       return failed("; delete its contents first, or use --force");
     case "io":
     case "damaged":
-      return failed(
-        /; (see: |restore it |check the disk)/.test(error.message) ? "" : "; check the storage node's log, and run: kiseki serve --verify",
-      );
+      return failed(NEEDS_NO_VERIFY.test(error.message) ? "" : "; check the storage node's log, and run: kiseki serve --verify");
     case "exists":
     case "bad_request":
     case "missing_chunk":

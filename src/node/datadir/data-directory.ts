@@ -26,6 +26,7 @@
  *     DIR/control.sock                           the socket for local commands; see maintenance/control-socket.ts
  *     DIR/snapshot/                              the snapshot of a running backup; see backup/
  *     DIR/backup-work/                           a copy of that snapshot, during a backup to an object store
+ *     DIR/last-backup                            when the last good full backup began; see recovery/backup/last-backup.ts
  *     DIR/member                                 marks a cluster node, and has its id; see cluster/membership/member-file.ts
  *     DIR/probe                                  synced by a cluster node to test its disk; see cluster/fitness/disk-checks.ts
  *     DIR/importing                              becomes `member` when kiseki cluster import finishes
@@ -126,6 +127,9 @@ export class DataDirectory {
   }
   get backupWork(): string {
     return join(this.path, "backup-work");
+  }
+  get lastBackup(): string {
+    return join(this.path, "last-backup");
   }
   get verifyWork(): string {
     return join(this.path, "verify-work");

@@ -54,6 +54,8 @@ export interface ViewedNode {
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
   readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "corruptNamespaces" | "holdsStore" | "backupTimesMs">;
+  /** When the last good full backup began, or null if none is known. */
+  readonly lastBackupMs: (cluster: ClusterView | null) => number | null;
   readonly findings: Pick<Findings, "chunks">;
   readonly monitor: Pick<Monitor, "view">;
   /** The chunk store's probe, or null if the chunks are on the node's own disk. */

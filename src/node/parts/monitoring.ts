@@ -9,6 +9,7 @@ import type { ViewedServers } from "#node/monitoring/server-view.ts";
 import { serverStatus } from "#node/monitoring/server-view.ts";
 import { probeFor, type StoreProbe } from "#node/monitoring/store-probe.ts";
 import type { NodeStorage, StorageNodeOptions } from "#node/node-storage.ts";
+import { parseLastBackup, readLastBackup } from "#node/recovery/backup/last-backup.ts";
 import type { NodeListener } from "#node/serving/rpc/listener.ts";
 import type { MaintenancePart } from "./maintenance.ts";
 import type { TenantsPart } from "./tenants.ts";
@@ -60,7 +61,7 @@ export class MonitoringPart {
   }
 
   get view(): ViewedNode {
-    const { cluster, tenants, scheduler, limits, reserve, engine, revoked, member } = this.#storage;
+    const { cluster, directory, tenants, scheduler, limits, reserve, engine, revoked, member } = this.#storage;
     const { sessions, policy } = this.#parts.tenants;
     const { listener, servers } = this.#parts.serving();
     return {
@@ -79,6 +80,7 @@ export class MonitoringPart {
       rewriteGainBytes: () => engine.rewriteGainBytes,
       fileProblems: () => [limits.problem, policy.problem, revoked.problem].filter((problem) => problem !== null),
       protection: this.#parts.maintenance.protection,
+      lastBackupMs: (view) => parseLastBackup(view === null ? readLastBackup(directory) : view.lastBackup),
       findings: member.findings,
       monitor: member.monitor,
       probe: this.#probe,

@@ -101,6 +101,8 @@ export const Key = {
   corrupt: keyKind("corrupt", "NODE", "TENANT", "NAMESPACE"),
   /** The operator's settings; below cluster format 6 also revocations and grants. */
   file: keyKind("file", "PATH"),
+  /** When the last good full backup began, in ISO 8601. It is only shown, so it belongs to no format. */
+  lastBackup: keyKind("last-backup"),
   /** The record of a grant. */
   grants: keyKind("~grants", "SERIAL", "TENANT"),
   /** A revocation, as its line in `pki/revoked`. */

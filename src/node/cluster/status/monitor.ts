@@ -26,6 +26,8 @@ export interface ClusterView {
   readonly report: ClusterReport;
   readonly hasLease: boolean;
   readonly isEtcdFull: boolean;
+  /** The record of recovery/backup/last-backup.ts. */
+  readonly lastBackup: string | null;
   /** The tenants that this node serves. */
   readonly served: readonly string[];
   /** The number of the served tenants' changes that etcd has not confirmed yet. */
@@ -124,6 +126,7 @@ export class ClusterMonitor {
       report: describeCluster(file, state, this.#statuses),
       hasLease: lease.isValid,
       isEtcdFull: etcdQuota.isFull,
+      lastBackup: state.text(Key.lastBackup()),
       served,
       pendingChanges: served.reduce((sum, tenant) => sum + (ownership.logOf(tenant)?.pending ?? 0), 0),
       lagSeconds,
