@@ -44,6 +44,12 @@ test("[TRUST-9] a grant for both namespaces uses the intact one, and learns that
   expect(await outcomeOf((await connect(node.addr, identityIn(grant))).call("namespaceState", { ns: "broken" }))).toBe("damaged");
 });
 
+test("[QUOTA-6] namespace list -l shows the corrupt namespace as unknown", async () => {
+  const { status, stdout } = await run(KISEKI, ["namespace", "list", "-l", ...own]);
+  expect(status).toBe(0);
+  expect(stdout).toMatch(/\nbroken +unknown +- +unknown +- +unknown +unknown +unknown\ndefault +[\d.]+ MiB .* 0 B\n$/);
+});
+
 test("[TRUST-9] the tenant's quota is shown and enforced, and status names the corrupt namespace", async () => {
   await using mount = await TestMount.mount(node);
   await runOk("df", [mount.path]);

@@ -41,6 +41,15 @@ describe("the last release", () => {
     expect(told).toMatchObject({ dataDir: node.dataDir, version, problems: [] });
   });
 
+  test("[QUOTA-6] namespace list -l says that its node needs an upgrade", async () => {
+    const args = ["namespace", "list", "-l", "--data-addr", node.addr, "--credentials", await node.credentials("t")];
+    expect(await run(KISEKI, args)).toEqual({
+      status: 1,
+      stdout: "",
+      stderr: expect.stringMatching(/runs kiseki 0\.10\.0, .*; upgrade it/),
+    });
+  });
+
   test("each tool works on its mount", async () => {
     for (const [shown, ...args] of [
       ['"time"', "stats", mount.path, "--count", "1", "--interval", "0.1s", "--json"],

@@ -1,5 +1,5 @@
 /** Declares `kiseki namespace`. */
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
 import { withCaOptions, withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { ChangeNamespaceOptions, CreateNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
@@ -25,11 +25,14 @@ export function registerNamespace(program: Command): void {
     });
   subcommand("list")
     .description("List the namespaces.")
+    .addOption(
+      new Option("-l, --long", "also show each one's bytes, files and directories, limits, snapshots and trash").conflicts("deleted"),
+    )
     .option("--deleted", "list the deleted namespaces that can still be restored, and until when")
     .option("--json", "print one JSON object per namespace")
     .action(async (options: ListNamespacesOptions) => {
-      const { listNamespacesCommand } = await import("./run.ts");
-      await listNamespacesCommand(options);
+      if (options.long === true) await (await import("./list-usage.ts")).listUsageCommand(options);
+      else await (await import("./run.ts")).listNamespacesCommand(options);
     });
   subcommand("rename")
     .description("Rename a namespace. Running mounts are not affected.")

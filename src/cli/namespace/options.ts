@@ -2,6 +2,7 @@
 import type { NodeOptions } from "../shared/options/node-options.ts";
 
 export interface ListNamespacesOptions extends NodeOptions {
+  readonly long?: boolean;
   readonly deleted?: boolean;
   readonly json?: boolean;
 }

@@ -32,6 +32,8 @@ export const mountActivitySchema = z.object({
   namespaces: z.array(z.string()),
   /** The namespaces' original names. */
   firstNames: z.array(z.string()),
+  /** The name of the snapshot that is mounted in place of a namespace, by that namespace's name. A mount of 0.10.0 omits it. */
+  snapshots: z.record(z.string(), z.string()).optional(),
   startedAt: z.string(),
   /** FUSE requests, by their names in fuse_lowlevel_ops. Hits in the kernel's caches are not counted. */
   fuse: z.record(z.string(), operationSchema),
@@ -62,6 +64,11 @@ export const mountActivitySchema = z.object({
   openFiles: count,
 });
 export type MountActivity = z.infer<typeof mountActivitySchema>;
+
+/** The mounted namespaces, with a snapshot as NAMESPACE@SNAPSHOT. */
+export function mountedNames({ namespaces, snapshots = {} }: MountActivity): string[] {
+  return namespaces.map((name) => (Object.hasOwn(snapshots, name) ? `${name}@${snapshots[name]}` : name));
+}
 
 const profileRowSchema = z.object({ requests: count, seconds: count, maxSeconds: count, errors: count, bytes: count });
 export type ProfileRow = z.infer<typeof profileRowSchema>;
@@ -128,7 +135,7 @@ export const quotaSchema = z.object({
   namespaces: limitSchema,
   snapshots: snapshotsSchema,
   unreachable: unreachableSchema,
-  /** The content of the deleted files in the mounted namespaces. null: it is still being counted. Only a mount can read it. */
+  /** The content of the deleted files in the mounted namespaces that the user may enter. null: it is still being counted. Only a mount can read it. */
   trash: z
     .object({ bytes: count.nullable(), perNamespace: z.array(z.object({ namespace: z.string(), bytes: count.nullable() })) })
     .optional(),
@@ -157,5 +164,6 @@ export interface MountView {
   profile(ms: number): Promise<Profile>;
   /** @throws ControlError not_found */
   file(ino: number): Promise<FileInfo>;
-  quota(): Promise<Quota>;
+  /** `mayEnter` selects the namespaces of a user, by their original names. Without it, all are reported. */
+  quota(mayEnter?: (ns: string) => Promise<boolean>): Promise<Quota>;
 }

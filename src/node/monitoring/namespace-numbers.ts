@@ -8,8 +8,7 @@
  * expire or are revoked; with 300,000 of them, the count lags by a minute.
  */
 import type { Session } from "#node/coherence/sessions/session.ts";
-import { limitsOfNamespace } from "#node/space/limits.ts";
-import { scopeOf } from "#node/space/quota-scopes.ts";
+import { sumsOf } from "#node/space/namespace-quotas.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";
 
 /** This share of a listing's places goes to the namespaces with the fullest quotas, and the rest to the largest. */
@@ -67,14 +66,9 @@ export function listNamespaces(node: Viewed, max: number): NamespaceListing {
 function storedOf({ tenants, limits, loadOf }: Viewed): Stored[] {
   return [...tenants.values()].flatMap((tenant) => {
     const ofTenant = limits(tenant.name);
-    return tenant.namespaces().map(({ name: ns, shard }): Stored => {
-      const totals = shard.totals();
-      const unchargedBytes = scopeOf(ofTenant.scopes, ns) === "live" ? (totals?.retainedBytes ?? 0) : 0;
-      const bytes = totals?.sums.isSized === true ? totals.usage.bytes + totals.sums.chargedBytes - unchargedBytes : null;
-      const inodes = totals?.usage.inodes ?? null;
-      const { bytes: limitBytes = null, inodes: limitInodes = null } = limitsOfNamespace(ofTenant, ns);
+    return tenant.namespaces().map((namespace): Stored => {
+      const { ns, bytes, inodes, limitBytes, limitInodes, snapshots } = sumsOf(namespace, ofTenant);
       const fill = Math.max(shareOf(bytes, limitBytes), shareOf(inodes, limitInodes));
-      const snapshots = totals?.snapshots ?? null;
       const { requests = 0, receivedBytes = 0, sentBytes = 0, threadMs = 0 } = loadOf(tenant.name, ns) ?? {};
       const load = { requests, receivedBytes, sentBytes, threadSeconds: threadMs / 1_000 };
       return { tenant: tenant.name, ns, bytes, inodes, limitBytes, limitInodes, fill: fill < 0 ? null : fill, snapshots, ...load };

@@ -26,6 +26,7 @@ export const HARMLESS: readonly string[] = [
   "lockDeclare",
   "lockReturn",
   "namespaceList",
+  "namespaceUsage",
   "nodeTime",
   "ping",
   "policyGet",

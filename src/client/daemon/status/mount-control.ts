@@ -30,7 +30,7 @@ export interface MountControl {
   close(): Promise<void>;
 }
 
-export interface ControlledMount extends Omit<ViewedMount, "identity"> {
+export interface ControlledMount extends Omit<ViewedMount, "identity" | "snapshot"> {
   readonly caches: ControlledCaches;
   readonly sync: { readonly reach: SyncReach };
 }
@@ -49,6 +49,7 @@ export function openMountControl(
   const { mode, pool } = caches;
   const { mountpoint } = config;
   const identity = { version: VERSION, pid: process.pid, mountpoint, tenant: mount.client.tenant, startedAt: new Date().toISOString() };
+  const viewed = { ...mount, identity, snapshot: config.snapshot };
   const { poolRepair } = mount.client;
   const restoreFiles = async (): Promise<void> => {
     await poolRepair?.run();
@@ -75,7 +76,7 @@ export function openMountControl(
     wipe: () => caches.wipe(),
     yieldSpace: (bytes) => caches.yieldSpace(bytes),
     staging: () => caches.staging(),
-    mount: viewOf({ ...mount, identity }),
+    mount: viewOf(viewed),
     settings: { given: [...config.given], kernelFlags: [...config.kernelFlags], heldBy: config.heldBy },
     // Only the mount's user and root can connect.
     report: () => report(0),
@@ -84,7 +85,7 @@ export function openMountControl(
   } satisfies ControlTarget;
   const ports: ControlServer[] = [];
   if (config.metricsAddress !== null) ports.push(openMetrics(config.metricsAddress, target, log));
-  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, { ...mount, identity }, log));
+  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, viewed, log));
   const poolPath = (): string | null => (poolRepair?.failure == null ? (pool?.path ?? null) : null);
   const sockets: ControlSockets = new ControlSockets({ mountpoint, target, poolPath, log });
   const closePorts = async (): Promise<void> => {
@@ -94,7 +95,7 @@ export function openMountControl(
   return {
     socket: sockets.firstPath,
     report,
-    command: userCommands(mount.filesystem, target.mount, config),
+    command: userCommands(mount, target.mount, config),
     closePorts,
     close: async () => {
       await closePorts();

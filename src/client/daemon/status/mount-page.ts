@@ -1,5 +1,5 @@
 /** The data of a mount's dashboard. */
-import type { MountActivity } from "#client/control/mount-view.ts";
+import { type MountActivity, mountedNames } from "#client/control/mount-view.ts";
 import type { CacheStats } from "#client/control/stats.ts";
 import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
@@ -59,7 +59,7 @@ export function mountPage(cache: CacheStats, activity: MountActivity, problems: 
         rows: [
           [
             activity.tenant,
-            activity.namespaces.join(", "),
+            mountedNames(activity).join(", "),
             address ?? "none",
             version,
             cache.mode,

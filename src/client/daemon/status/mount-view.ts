@@ -1,6 +1,6 @@
 /** A running mount, as its control socket shows it. */
 
-import { fetchQuota } from "#client/admin/quota.ts";
+import { fetchQuota, type Shows } from "#client/admin/quota.ts";
 import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
 import { ControlError } from "#client/control/control.ts";
 import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "#client/control/mount-view.ts";
@@ -13,6 +13,7 @@ import type { RequestWatch } from "#client/fuse/loop/request-watch.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { activeFallbacks } from "#common/metrics/fallbacks.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { blockedCalls } from "./blocked-calls.ts";
 import { locate, pathsIn } from "./mount-paths.ts";
 import { watchRequests } from "./profiler.ts";
@@ -27,6 +28,8 @@ const TRASH_TIMEOUT_MS = 5_000;
 
 export interface ViewedMount extends Pick<OpenedFilesystem, "client" | "filesystem" | "writer" | "volumes" | "locks"> {
   readonly identity: Pick<MountActivity, "version" | "pid" | "mountpoint" | "tenant" | "startedAt">;
+  /** The mount option `snapshot`. */
+  readonly snapshot: string | null;
   readonly watch: RequestWatch;
 }
 
@@ -35,13 +38,14 @@ export function viewOf(mount: ViewedMount): MountView {
     activity: () => activityOf(mount),
     profile: (ms) => profile(mount, ms),
     file: (ino) => withNode(mount, fileInfo(mount, ino)),
-    quota: () => withNode(mount, quotaOf(mount)),
+    quota: (mayEnter) => withNode(mount, quotaOf(mount, mayEnter)),
   };
 }
 
-async function quotaOf({ client, volumes }: ViewedMount): Promise<Quota> {
-  const quota = await fetchQuota(client.node, client.tenant);
-  const live = [...volumes.values()].filter(({ isSnapshot }) => !isSnapshot);
+async function quotaOf({ client, volumes }: ViewedMount, shows?: Shows): Promise<Quota> {
+  const quota = await fetchQuota(client.node, client.tenant, shows);
+  const live: Volume[] = [];
+  for (const volume of volumes.values()) if (!volume.isSnapshot && (await shows?.(volume.name)) !== false) live.push(volume);
   if (live.length === 0) return quota;
   // A namespace that was deleted meanwhile has no trash.
   const count = ({ trashUsage }: Volume): Promise<number> =>
@@ -64,7 +68,7 @@ async function withNode<T>({ client }: ViewedMount, work: Promise<T>): Promise<T
   });
 }
 
-function activityOf({ identity, client, filesystem, writer, volumes, watch }: ViewedMount): MountActivity {
+function activityOf({ identity, snapshot, client, filesystem, writer, volumes, watch }: ViewedMount): MountActivity {
   const { node, sessionId } = client;
   const { user, system } = process.cpuUsage();
   let inodes = 0;
@@ -73,9 +77,18 @@ function activityOf({ identity, client, filesystem, writer, volumes, watch }: Vi
     inodes += namespace.inodeCount;
     for (const { isLeased } of namespace.inodes) if (isLeased) leases++;
   }
+  // A grant knows a snapshot's namespace by the snapshot's address, and the tenant's own credentials by its original name.
+  const granted = client.keys.grant?.namespaces;
+  const nameOf = (address: string): string => client.names.nameOf(granted === undefined ? namespaceOf(address) : address);
+  const snapshots: Record<string, string> = {};
+  for (const { name, isSnapshot } of volumes.values()) {
+    const shown = isSnapshot ? (snapshot ?? granted?.find(({ ns }) => ns === namespaceOf(name))?.snapshot?.name) : undefined;
+    if (shown !== undefined) snapshots[nameOf(name)] = shown;
+  }
   return {
     ...identity,
-    namespaces: [...volumes.keys()].map((ns) => client.names.nameOf(ns)),
+    namespaces: [...volumes.keys()].map(nameOf),
+    snapshots,
     firstNames: [...volumes.keys()],
     fuse: watch.times.snapshot(),
     node: {

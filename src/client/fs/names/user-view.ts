@@ -13,6 +13,8 @@ export interface MountUsers {
   /** The mount options uid= and gid=. */
   readonly uid: number | null;
   readonly gid: number | null;
+  /** false: the mount lacks the option acl, so the mode must admit the user as well as the ACL. */
+  readonly acls?: boolean;
 }
 
 /** "/a/b" gives "/a" and "b". */
@@ -59,6 +61,7 @@ export class UserView {
   async may(inode: Inode, permissions: number): Promise<boolean> {
     if (this.caller.uid === 0) return true;
     const shown = { mode: inode.mode, uid: this.#users.uid ?? inode.uid, gid: this.#users.gid ?? inode.gid };
+    if (this.#users.acls === false && !grants(shown, null, this.caller, permissions)) return false;
     return grants(shown, await loadAcl(this.namespace, inode, ACCESS_ACL), this.caller, permissions);
   }
 

@@ -21,6 +21,7 @@ const PAGE_ENTRIES = 1_024;
 /** A step that has yielded to another mount's change is repeated this often. */
 const YIELDS_MAX = 16;
 
+export type Listable = Pick<NamespaceCache, "shard">;
 export type Dentry = LoadedEntry["dentry"];
 
 export interface Group extends Dentry {
@@ -40,12 +41,7 @@ export async function findTrash(namespace: NamespaceCache): Promise<Inode | null
 }
 
 /** Takes no leases and caches nothing, so a large trash neither evicts inodes in use nor slows other mounts' deletions. */
-export async function* pagesOf(
-  { shard }: NamespaceCache,
-  directory: FileRef,
-  inodes: boolean,
-  limit: number,
-): AsyncGenerator<LoadedEntry[]> {
+export async function* pagesOf({ shard }: Listable, directory: FileRef, inodes: boolean, limit: number): AsyncGenerator<LoadedEntry[]> {
   for (let after: Uint8Array = new Uint8Array(), more = true; more;) {
     const page = await shard.list(directory, after, { limit, inodes, want: { lease: false, region0MaxBytes: 0 } });
     [after, more] = [page.lastHash, page.more];
@@ -53,18 +49,21 @@ export async function* pagesOf(
   }
 }
 
-export async function* entriesOf(namespace: NamespaceCache, directory: FileRef, inodes = true): AsyncGenerator<LoadedEntry> {
+export async function* entriesOf(namespace: Listable, directory: FileRef, inodes = true): AsyncGenerator<LoadedEntry> {
   for await (const page of pagesOf(namespace, directory, inodes, PAGE_ENTRIES)) yield* page;
 }
 
-export async function subdirectoriesOf(namespace: NamespaceCache, directory: FileRef): Promise<Dentry[]> {
+export async function subdirectoriesOf(namespace: Listable, directory: FileRef): Promise<Dentry[]> {
   const found: Dentry[] = [];
   for await (const { dentry } of entriesOf(namespace, directory, false)) if (dentry.type === FileType.DIRECTORY) found.push(dentry);
   return found;
 }
 
 export async function daysOf(namespace: NamespaceCache): Promise<Dentry[]> {
-  const trash = await findTrash(namespace);
+  return await daysIn(namespace, await findTrash(namespace));
+}
+
+export async function daysIn(namespace: Listable, trash: FileRef | null): Promise<Dentry[]> {
   return trash === null ? [] : (await subdirectoriesOf(namespace, trash)).filter(({ name }) => DAY_PATTERN.test(name));
 }
 

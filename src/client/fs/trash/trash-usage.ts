@@ -1,8 +1,7 @@
 /** Counts the space that a namespace's trash takes. */
-import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FileType } from "../records/inode-record.ts";
 import type { FileRef } from "../shard/loaded.ts";
-import { daysOf, entriesOf } from "./trash-directories.ts";
+import { daysIn, entriesOf, type Listable } from "./trash-directories.ts";
 
 /** The sum of a bucket, for one value of its bump counter. */
 interface Counted {
@@ -11,12 +10,14 @@ interface Counted {
 }
 
 export class TrashUsage {
-  readonly #namespace: NamespaceCache;
+  readonly #namespace: Listable;
+  readonly #findTrash: () => Promise<FileRef | null>;
   /** The buckets' sums from the last count, by inode number, so that the next one reads only the buckets that have changed. */
   #buckets = new Map<number, Counted>();
   #counting: Promise<number> | null = null;
 
-  constructor(namespace: NamespaceCache) {
+  constructor(namespace: Listable, findTrash: () => Promise<FileRef | null>) {
+    this.#findTrash = findTrash;
     this.#namespace = namespace;
   }
 
@@ -31,7 +32,7 @@ export class TrashUsage {
   async #count(): Promise<number> {
     const buckets = new Map<number, Counted>();
     let bytes = 0;
-    for (const day of await daysOf(this.#namespace)) bytes += await this.#sum(day, buckets);
+    for (const day of await daysIn(this.#namespace, await this.#findTrash())) bytes += await this.#sum(day, buckets);
     this.#buckets = buckets;
     return bytes;
   }

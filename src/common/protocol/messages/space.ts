@@ -45,6 +45,19 @@ export type GcReport = TypeOf<typeof gcReport>;
 /** Why background work gets no space. It can wait for a "collection" or a "backup", but not for a full "quota" or "disk". */
 const SPARE_OBSTACLES = ["none", "collection", "backup", "quota", "disk"] as const;
 
+/** A usage of null is unknown, as in a corrupt namespace. `retainedBytes` are those that only snapshots keep. */
+const namespaceSums = struct({
+  ns: namespace,
+  bytes: countOrNone,
+  inodes: countOrNone,
+  limitBytes: countOrNone,
+  limitInodes: countOrNone,
+  snapshots: countOrNone,
+  retainedBytes: countOrNone,
+  scope: oneOf(QUOTA_SCOPES),
+});
+export type NamespaceSums = TypeOf<typeof namespaceSums>;
+
 export const SPACE_OPS = {
   statfs: operation(23, { ns: namespace }, { totalBytes: count, freeBytes: count, inodes: count, freeInodes: countOrNone }),
   /** Deletes the unreferenced, unheld chunks whose ids begin with the byte `part`. `dryRun` only reports them. */
@@ -70,6 +83,8 @@ export const SPACE_OPS = {
       scope: oneOf(QUOTA_SCOPES),
     },
   ),
+  /** The usage and limits of every namespace, also of those without a limit. It keeps no namespace open. Since protocol 14. */
+  namespaceUsage: operation(157, {}, { namespaces: list(namespaceSums, NAMESPACES_MAX) }),
   /** Like `credit`, against one namespace's quota. Commits consume it, with the chunks that they add to the namespace. */
   namespaceCredit: operation(124, { ns: namespace, bytes: count, needed: count }, credit),
   /**

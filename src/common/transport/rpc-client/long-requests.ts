@@ -15,10 +15,11 @@ export const LONG_REQUESTS: ReadonlySet<OpName> = new Set<OpName>([
   "snapshotExpire",
   // This request deletes the metadata backup.
   "keyShred",
-  // These requests list the chunk store; the last three if an earlier release has recorded no sizes.
+  // These requests list the chunk store; the last four if an earlier release has recorded no sizes.
   "gc",
   "migrate",
   "tenantLimit",
   "namespaceLimit",
+  "namespaceUsage",
   "statfs",
 ]);
