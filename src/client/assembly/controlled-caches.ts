@@ -38,6 +38,7 @@ export function controlledCaches(
       credentialsExpire: client.expiry.end.toISOString(),
       credentialsState: client.expiry.state,
       renewalFailure: client.renewal.failure,
+      unusedAccess: client.renewal.unusedAccess,
       ...(client.keys.grant === undefined ? {} : { isGrant: true }),
     }),
     exclusive: () => {

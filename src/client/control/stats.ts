@@ -85,6 +85,8 @@ export const cacheStatsSchema = z.object({
     credentialsState: z.enum(CREDENTIALS_STATES),
     /** Why the latest credentials are not in use. null: they are. */
     renewalFailure: z.string().nullable(),
+    /** Present if a renewed grant has more access than the mount can use. */
+    unusedAccess: z.string().optional(),
     /** Why the client refuses the responding node. null: it does not, or no node responds. */
     refusal: z.string().nullable(),
   }),

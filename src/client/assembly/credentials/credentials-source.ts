@@ -9,6 +9,8 @@ import { COMMAND_OUTPUT, runCredentialsCommand } from "./credentials-command.ts"
 export interface CredentialsSource {
   /** The source's name in messages. */
   readonly name: string;
+  /** A command issues what its user may have now, whereas a file with less access may be a mistake. */
+  readonly mayNarrow: boolean;
   /** Returns a stamp that changes whenever the file does. null: the source is a command, which is run by the clock. */
   stamp(): Promise<string | null>;
   /**
@@ -27,12 +29,18 @@ function fileSource(path: string): CredentialsSource {
     if (stats instanceof Error) return stats.code === "ENOENT" ? NO_FILE : stats.message;
     return stats.isFile() ? `${stats.dev} ${stats.ino} ${stats.size} ${stats.mtimeNs} ${stats.ctimeNs}` : NO_FILE;
   };
-  return { name: path, stamp, read: async () => ((await stamp()) === NO_FILE ? null : identityOf(path, await readPrivateFile(path))) };
+  return {
+    name: path,
+    mayNarrow: false,
+    stamp,
+    read: async () => ((await stamp()) === NO_FILE ? null : identityOf(path, await readPrivateFile(path))),
+  };
 }
 
 function commandSource(command: string): CredentialsSource {
   return {
     name: COMMAND_OUTPUT,
+    mayNarrow: true,
     stamp: () => Promise.resolve(null),
     read: async (timeoutMs, stop) =>
       identityOf(COMMAND_OUTPUT, await runCredentialsCommand(command, { timeoutMs, isAttended: false, stop })),

@@ -34,8 +34,9 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
   const loss = describeLosses(activity.losses);
   if (loss !== null) (activity.losses.isUnreported ? problems : warnings).push(loss);
   const leftDays = (Date.parse(node.credentialsExpire) - nowMs) / DAY_MS;
-  const { credentialsState: state, renewalFailure } = node;
+  const { credentialsState: state, renewalFailure, unusedAccess } = node;
   if (renewalFailure !== null) warnings.push(renewalFailure);
+  if (unusedAccess !== undefined) warnings.push(unusedAccess);
   if (state !== "valid") {
     const isWorking = state === "expiring" || state === "flushing";
     (isWorking ? warnings : problems).push(describeExpiry(state, node.isGrant === true, node.credentialsExpire));
