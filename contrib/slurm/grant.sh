@@ -1,11 +1,13 @@
 #!/bin/bash
-# Issues and revokes the grants of Slurm jobs, on the one host that has an issuer's credentials. See docs/use/SLURM.md.
+# Issues and revokes the grants of Slurm jobs and logins, on the one host that has an issuer's credentials. See docs/use/SLURM.md.
 #
 #     grant.sh NODE issue JOB_ID      prints a grant for a job that runs on NODE, or nothing if its user gets none; again to renew it
 #     grant.sh NODE revoke JOB_ID     revokes the job's grants
+#     grant.sh --login                prints a grant for the user who has called sudo
 #
 # As the forced command of a compute node's SSH key it gets only NODE, and the other words from that node. It trusts them no further: Slurm says
-# whose job it is.
+# whose job it is. For a login it takes only the caller's uid, which sudo sets. That needs the sudoers lines of
+# docs/operate/SLURM-SETUP.md, which keep the caller's variables out.
 set -euo pipefail
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 umask 077
@@ -13,8 +15,19 @@ umask 077
 fail() { printf 'kiseki: %s\n' "$*" >&2 && exit 1; }
 
 node=${1:-} action=${2:-} job=${3:-}
-[ $# -ne 1 ] || read -r action job <<<"${SSH_ORIGINAL_COMMAND:-}"
-[[ $node =~ ^[A-Za-z0-9._-]+$ && $action =~ ^(issue|revoke)$ && $job =~ ^[0-9]+$ ]] || fail "usage: grant.sh NODE issue|revoke JOB_ID"
+if [ "$*" = --login ]; then
+  action=login
+  # This user may have no access to the caller's directory.
+  cd /
+else
+  [ $# -ne 1 ] || read -r action job <<<"${SSH_ORIGINAL_COMMAND:-}"
+  [[ $node =~ ^[A-Za-z0-9._-]+$ && $action =~ ^(issue|revoke)$ && $job =~ ^[0-9]+$ ]] ||
+    fail "usage: grant.sh NODE issue|revoke JOB_ID, or grant.sh --login"
+fi
+
+# kiseki's limits for one grant.
+NAMESPACES_MAX=64
+LABEL_LENGTH_MAX=128
 
 KISEKI=kiseki
 # A site without an issuer has the tenant's own credentials, and a copy of a node's pki directory.
@@ -25,6 +38,7 @@ GRANT_ACCOUNTS_CHECKED=no
 GRANT_ISSUERS=/etc/kiseki/issuers
 GRANT_MARGIN=3600
 GRANT_LIFETIME_MAX=2592000
+GRANT_LOGIN_LIFETIME=86400
 GRANT_STATE=/var/lib/kiseki-grants
 CONF=${KISEKI_GRANTS_CONF:-/etc/kiseki/grants.conf}
 # A byte order mark is ignored, and CRLF or CR ends a line.
@@ -33,7 +47,9 @@ set -a
 eval "${settings//$'\r'/$'\n'}"
 set +a
 [ -n "${KISEKI_TENANT:=}$GRANT_ACCOUNTS" ] || fail "$CONF: KISEKI_TENANT is not set"
-[[ $GRANT_MARGIN =~ ^[0-9]+$ && $GRANT_LIFETIME_MAX =~ ^[0-9]+$ ]] || fail "$CONF: GRANT_MARGIN and GRANT_LIFETIME_MAX must be numbers of seconds"
+for name in GRANT_MARGIN GRANT_LIFETIME_MAX GRANT_LOGIN_LIFETIME; do
+  [[ ${!name} =~ ^[0-9]+$ ]] || fail "$CONF: $name must be a number of seconds"
+done
 # The job's grants on this node, oldest first: a serial number and an expiry on each line. The file's time is the last expiry,
 # which stands in for a line without one.
 SERIALS=$GRANT_STATE/$job@$node
@@ -93,6 +109,53 @@ choose_tenant() {
   use_tenant "$tenant"
 }
 
+# choose_namespaces USER ACCOUNT: sets namespaces to the site's mapping, separated by commas. It omits the namespaces that do not exist, and those
+# beyond a grant's limit, so that the user keeps the others.
+choose_namespaces() {
+  local mapped existing entry entries name chosen=() missing=() omitted=
+  namespaces=
+  mapped=$(namespaces_of_job "$1" "$2" "$KISEKI_TENANT" | paste -s -d ,) || fail "$CONF: namespaces_of_job failed for user $1"
+  [ -n "$mapped" ] || return 0
+  existing=$("$KISEKI" namespace list)
+  IFS=$', \t' read -ra entries <<<"$mapped"
+  for entry in "${entries[@]}"; do
+    name=${entry%%[:@]*}
+    if [[ $'\n'$existing$'\n' = *$'\n'"$name"$'\n'* ]]; then
+      chosen+=("$entry")
+    elif [[ -n $name && $name != "home-$1" ]]; then
+      missing+=("$name")
+    fi
+  done
+  ((${#missing[@]} == 0)) || omitted="no such namespace: ${missing[*]}"
+  ((${#chosen[@]} <= NAMESPACES_MAX)) || omitted+="${omitted:+; }a grant has at most $NAMESPACES_MAX namespaces, so it omits ${chosen[*]:NAMESPACES_MAX}"
+  [[ -z $omitted || ${#chosen[@]} -gt 0 ]] || fail "$omitted; ask the administrator"
+  [ -z "$omitted" ] || printf 'kiseki: warning: %s; ask the administrator\n' "$omitted" >&2
+  namespaces=$(IFS=, && printf %s "${chosen[*]:0:NAMESPACES_MAX}")
+}
+
+# new_grant USER PLACE SECONDS [OPTION...]: sets grant to a grant of $namespaces with the label USER@PLACE. The file $report gets its description.
+new_grant() {
+  local LC_ALL=C
+  local name=${1//[^A-Za-z0-9._-]/_}
+  report=$(mktemp)
+  trap 'rm -f "$report"' EXIT
+  grant=$("$KISEKI" tenant grant "$KISEKI_TENANT" ${GRANT_CA:+--ca "$GRANT_CA"} --namespace "$namespaces" --expires "$3s" \
+    --label "${name:0:LABEL_LENGTH_MAX-${#2}-1}@$2" "${@:4}" --out - 2>"$report") && return
+  cat "$report" >&2
+  exit 1
+}
+
+login() {
+  local user namespaces grant
+  [[ ${SUDO_UID:-} =~ ^[0-9]+$ ]] || fail "grant.sh --login must be run by sudo; see docs/operate/SLURM-SETUP.md"
+  user=$(getent passwd "$SUDO_UID" | cut -d : -f 1) || fail "uid $SUDO_UID has no user on this host"
+  [ -n "$KISEKI_TENANT" ] || fail "$CONF: KISEKI_TENANT is not set, and a login has no account"
+  choose_namespaces "$user" ''
+  [ -n "$namespaces" ] || fail "user $user has no namespace in tenant $KISEKI_TENANT; ask the administrator"
+  new_grant "$user" login "$GRANT_LOGIN_LIFETIME"
+  printf '%s\n' "$grant"
+}
+
 issue() {
   local user account state end nodes namespaces seconds grant
   # The id of a job array also selects its other tasks.
@@ -103,7 +166,7 @@ issue() {
   fi
   choose_tenant "$account"
   [ -n "$KISEKI_TENANT" ] || return 0
-  namespaces=$(namespaces_of_job "$user" "$account" "$KISEKI_TENANT" | paste -s -d ,) || fail "$CONF: namespaces_of_job failed for user $user"
+  choose_namespaces "$user" "$account"
   [ -n "$namespaces" ] || return 0
   require_unrevoked
 
@@ -112,13 +175,7 @@ issue() {
   # A job outlives its end time while it is suspended, and by OverTimeLimit.
   seconds=$(((seconds > 0 ? seconds : 0) + GRANT_MARGIN))
   mkdir -p "$GRANT_STATE"
-  report=$(mktemp)
-  trap 'rm -f "$report"' EXIT
-  if ! grant=$("$KISEKI" tenant grant "$KISEKI_TENANT" ${GRANT_CA:+--ca "$GRANT_CA"} --namespace "$namespaces" --expires "${seconds}s" \
-    --label "${user//[^A-Za-z0-9._-]/_}@$node:job-$job" --out - 2>"$report"); then
-    cat "$report" >&2
-    exit 1
-  fi
+  new_grant "$user" "$node:job-$job" "$seconds"
   { unexpired && sed -nE "s/^serial ([0-9a-f]+)\t.*/\1 $((EPOCHSECONDS + seconds))/p" "$report"; } >"$SERIALS.new"
   touch -d "@$(cut -d ' ' -f 2 "$SERIALS.new" | sort -n | tail -n 1)" "$SERIALS.new"
   if [[ -n $GRANT_ACCOUNTS || -e $ISSUED_TENANT ]]; then
@@ -143,6 +200,7 @@ revoke() {
 }
 
 case $action in
+  login) login ;;
   issue) issue ;;
   revoke) revoke ;;
 esac

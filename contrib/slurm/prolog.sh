@@ -193,6 +193,7 @@ get_grant() {
   echo "kiseki: the issuer of grants did not respond" >>"$ERRORS"
   grant=$(ask_issuer issue 2>>"$ERRORS") || return
   [ -n "$grant" ] || return 0
+  [[ $(tail -n 1 "$ERRORS") != 'kiseki: warning: '* ]] || report warning "job $SLURM_JOB_ID starts with its other namespaces"
   printf '%s\n' "$grant" | tell_job grant || return
   if [[ ${KISEKI_STAGE_SHARED:-no} = yes && -n $datasets && -n ${KISEKI_SNAPSHOT:-} ]]; then
     write_file "$EUID" 400 "$ROOT_GRANT" <<<"$grant" 2>>"$ERRORS" || return

@@ -61,7 +61,7 @@ async function startStorage(): Promise<void> {
   await slurm.until(NODES.map((n) => `test -e /run/site/node${n}/listen`).join(" && "));
 }
 
-/** Installs the shipped settings, and changes only the site's names and the way to the issuer, for which this machine has no sshd. */
+/** Installs the shipped settings, and changes only the site's names and the way to the issuer, which setup.test.ts covers. */
 async function configureSlurm(): Promise<void> {
   await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", TO_ISSUER);
   await slurm.ok(`${INSTALL}${INSTALL_ISSUER}
