@@ -41,7 +41,7 @@ test("[SNAP-1, SNAP-2] a snapshot has another mount's write-behind, and keeps it
   await other.unmount();
   await node.restart("SIGKILL");
   expect(await snapshotTree(node, "v1")).toBe(first);
-  expect(await snapshot("list", mount)).toMatch(/^NAME +CREATED +INODES\nv1 +\d{4}-\S+Z +46\n$/);
+  expect(await snapshot("list", mount)).toMatch(/^NAME +CREATED +INODES +CREATOR\nv1 +\d{4}-\S+Z +46 +administrator\n$/);
 });
 
 test("[SNAP-3] a snapshot's data counts as used, and survives gc, a rewrite and a backup", async () => {

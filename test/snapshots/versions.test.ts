@@ -101,7 +101,9 @@ test("[SNAP-7, SNAP-8] --keep skips the snapshots that are held, mounted or gran
     "kiseki: kept snapshot s4: it is named by a valid grant",
     "kiseki: deleted snapshot s5",
   ]);
-  expect(await snapshot("list", live)).toMatch(/^NAME +CREATED +INODES +HELD BY\ns1 .* 2 +manual,paper\ns2 .* 2\n/);
+  expect(await snapshot("list", live)).toMatch(
+    /^NAME +CREATED +INODES +CREATOR +HELD BY\ns1 .* 2 +administrator +manual,paper\ns2 .* 2 +administrator\n/,
+  );
   await expectRefusal(["snapshot", "delete", live.path, "s1"], 1, "is held");
   await expectRefusal(["namespace", "delete", "holds", "--force", ...connection], 1, "snapshot s1 is held");
   expect(await run(RELEASED, ["snapshot", "delete", live.path, "s1"])).toMatchObject({

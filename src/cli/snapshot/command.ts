@@ -25,7 +25,8 @@ function argumentsOf(command: Command): string[] {
 const CREATE_HELP = `
 Names that differ only in their final time or number are a series. With
 --prefix, the series has all names that begin with it, except the default names
-of a longer prefix.`;
+of a longer prefix. A grant's --keep counts only the snapshots of grants, and
+the administrator's --keep only the administrator's.`;
 
 const DIFF_HELP = `
 Paths are relative to the given directory. A change names its fields: content,

@@ -124,8 +124,7 @@ function fullError(shown: string, undo: string | null, cause: unknown): CommandE
   );
 }
 
-async function createUndoSnapshot({ node, ns, credentials }: TreeTarget): Promise<string> {
-  if (credentials.grant !== undefined) throw new CommandError(ExitStatus.notAuthorized, `a grant cannot create snapshots; ${WITHOUT_UNDO}`);
+async function createUndoSnapshot({ node, ns }: TreeTarget): Promise<string> {
   const first = UNDO_PREFIX + timeInName();
   for (let number = 1; ; number++) {
     try {

@@ -1,9 +1,8 @@
 /** Decides which snapshots `kiseki snapshot create --keep` counts. */
+import { OWN_TIME } from "#common/protocol/model/snapshots.ts";
 
 /** A date with an optional time, or else one number. An earlier number, as in run1-20270108, tells two series apart. */
 const COUNTER = /(?:\d{4}-?\d\d-?\d\d[\dTZ:._+-]*|\d+)$/;
-/** The end of a name that kiseki has chosen: timeInName, and a number if a restore has found that taken. */
-const OWN_TIME = /\d{4}-\d\d-\d\dT\d{6}Z(?:-\d+)?$/;
 
 /** Whether a name ends in a time or number, without which no other name is in its series. */
 export function hasCounter(name: string): boolean {

@@ -48,6 +48,7 @@ export function registerGrants(tenant: Command): void {
     )
     .option("--read-only", "make all namespaces read-only")
     .option("--snapshot <name>", "allow only this snapshot of the one namespace")
+    .option("--snapshots", "allow creating snapshots of the read-write namespaces, and deleting those that grants have created")
     .requiredOption("--expires <time>", "validity, such as 90m, 48h or 30d")
     .option("--label <text>", "names the grant's user or job in kiseki tenant grants and in the audit log")
     .requiredOption("--out <file>", "credentials file to create (mode 0600), or - for standard output")

@@ -13,13 +13,15 @@ const LIFETIME_MAX_DAYS = 3_650;
 const ENTRY = /^(?<name>[^@:]+)(?:@(?<snapshot>.+?))?(?::(?<access>ro|rw))?$/;
 
 /** @throws CommandError */
-export function wantedNamespaces(options: Pick<TenantGrantOptions, "namespace" | "readOnly" | "snapshot">): WantedNamespace[] {
+export function wantedNamespaces(
+  options: Pick<TenantGrantOptions, "namespace" | "readOnly" | "snapshot" | "snapshots">,
+): WantedNamespace[] {
   const entries = options.namespace.flatMap((text) => text.split(",").map((entry) => entry.trim()));
   if (entries.length > GRANTED_NAMESPACES_MAX) throw usageError(`--namespace: a grant has at most ${GRANTED_NAMESPACES_MAX} namespaces`);
   if (options.snapshot !== undefined && (options.snapshot === "" || entries.length > 1 || entries[0]?.includes("@")))
     throw new UsageError("--snapshot takes a name, and needs exactly one namespace; with several, give --namespace NAME@SNAPSHOT");
   const seen = new Set<string>();
-  return entries.map((entry) => {
+  const wanted = entries.map((entry) => {
     const { name = "", snapshot = options.snapshot ?? "", access } = ENTRY.exec(entry)?.groups ?? {};
     if (!NAMESPACE_NAME_PATTERN.test(name)) throw usageError(`--namespace ${entry}: expected NAME, NAME:ro, NAME:rw or NAME@SNAPSHOT`);
     if (seen.has(name)) throw usageError(`--namespace ${entry}: namespace ${name} is named twice; name it once`);
@@ -29,6 +31,9 @@ export function wantedNamespaces(options: Pick<TenantGrantOptions, "namespace" |
       throw usageError(`--namespace ${entry}: ${snapshot === "" ? "contradicts --read-only" : "a snapshot is read-only"}; leave out :rw`);
     return { name, isWritable: !isReadOnly && access !== "ro", snapshot };
   });
+  if (options.snapshots === true && !wanted.some(({ isWritable }) => isWritable))
+    throw usageError("--snapshots needs a read-write namespace; every grant can read the snapshots of its namespaces");
+  return wanted;
 }
 
 /** The inverse of wantedNamespaces. */

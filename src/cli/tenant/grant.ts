@@ -23,7 +23,12 @@ export async function grantCommand(name: string, options: TenantGrantOptions): P
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
   checkLabel(options.label);
-  const wanted = { namespaces: wantedNamespaces(options), label: options.label ?? "", lifetimeMs: lifetimeMsOf(options.expires) };
+  const wanted: WantedGrant = {
+    namespaces: wantedNamespaces(options),
+    label: options.label ?? "",
+    lifetimeMs: lifetimeMsOf(options.expires),
+    ...(options.snapshots === true && { allowsSnapshots: true }),
+  };
   const out = checkedOut(options.out);
   const { file, grant, issuer } = await (options.ca === undefined
     ? asIssuer(name, options, wanted)

@@ -22,12 +22,19 @@ import type { TenantGrantsOptions } from "./options.ts";
 
 /** One line of output, in both forms. */
 export function describeGrant(tenant: string, grant: ListedGrant): { json: string; text: string } {
-  const { serial, label, namespaces, isRevoked, issuer = null } = grant;
+  const { serial, label, namespaces, isRevoked, issuer = null, allowsSnapshots: snapshots = false } = grant;
   const [created, expires] = [grant.createdMs, grant.expiresMs].map((ms) => new Date(ms).toISOString().replace(/\.\d+/, ""));
   const scope = namespaces.map(({ name, isWritable, snapshot }) => ({ name, readOnly: !isWritable, snapshot: snapshot || null }));
-  const cells = [`serial ${serial}`, `expires ${expires}`, formatNamespaces(namespaces), label, isRevoked ? "revoked" : ""];
+  const cells = [
+    `serial ${serial}`,
+    `expires ${expires}`,
+    formatNamespaces(namespaces),
+    label,
+    snapshots ? "--snapshots" : "",
+    isRevoked ? "revoked" : "",
+  ];
   return {
-    json: `${JSON.stringify({ tenant, serial, label, created, expires, namespaces: scope, revoked: isRevoked, issuer })}\n`,
+    json: `${JSON.stringify({ tenant, serial, label, created, expires, namespaces: scope, snapshots, revoked: isRevoked, issuer })}\n`,
     text: `${cells.filter((cell) => cell !== "").join("\t")}\n`,
   };
 }

@@ -32,6 +32,7 @@ export interface TenantGrantOptions extends Partial<NodeOptions> {
   readonly namespace: string[];
   readonly readOnly?: boolean;
   readonly snapshot?: string;
+  readonly snapshots?: boolean;
   readonly expires: string;
   readonly label?: string;
   readonly out: string;

@@ -22,6 +22,8 @@ export interface WantedGrant {
   readonly label: string;
   /** A grant ends earlier if its issuer does. */
   readonly lifetimeMs: number;
+  /** See GrantScope.allowsSnapshots. */
+  readonly allowsSnapshots?: true;
 }
 
 export interface IssuedGrant {
@@ -34,17 +36,17 @@ export interface IssuedGrant {
  * @throws CommandError, TransportError, NodeError, IntegrityError
  */
 export async function issueGrant(node: NodeClient, credentials: Credentials, wanted: WantedGrant): Promise<IssuedGrant> {
-  const entries = await findNamespaces(node, credentials, wanted.namespaces);
+  const entries = await findNamespaces(node, credentials, wanted);
   const keys = await prepareGrant(node, credentials, entries);
   const { publicKey, key } = newKeyPair();
   const namespaces = entries.map(({ ns, isWritable, snapshot }) => ({ ns, isWritable, snapshot: snapshot?.id ?? null }));
-  const { response } = await node.call("grantIssue", { publicKey, label: wanted.label, lifetimeMs: wanted.lifetimeMs, namespaces });
+  const { response } = await node.call("grantIssue", { ...wanted, publicKey, namespaces });
   return { file: grantFile({ ...credentials, cert: response.certificate, key }, keys), grant: response.grant };
 }
 
 /** Issues a grant that is signed with the CA's key. The caller must record the grant before it hands out the file. @throws as issueGrant */
 export async function signGrant(node: NodeClient, credentials: Credentials, wanted: WantedGrant, ca: Signer): Promise<IssuedGrant> {
-  const entries = await findNamespaces(node, credentials, wanted.namespaces);
+  const entries = await findNamespaces(node, credentials, wanted);
   const namespaces = await Promise.all(
     entries.map(async ({ ns, isWritable, snapshot }) => {
       const { id } = (await node.call("namespaceState", { ns })).response.state;
@@ -53,17 +55,19 @@ export async function signGrant(node: NodeClient, credentials: Credentials, want
   );
   const keys = await prepareGrant(node, credentials, entries);
   const { cluster, tenant } = credentials;
-  const { label, lifetimeMs } = wanted;
-  const identity = await issueCertificate(ca, { cluster, tenant, label, namespaces }, lifetimeMs);
+  const { lifetimeMs, ...described } = wanted;
+  const identity = await issueCertificate(ca, { ...described, cluster, tenant, namespaces }, lifetimeMs);
   const { serial, notAfter } = describeCertificate(identity.cert);
-  const grant = { serial, label, createdMs: Date.now(), expiresMs: notAfter.getTime(), namespaces: [...wanted.namespaces] };
+  const grant = { ...described, serial, createdMs: Date.now(), expiresMs: notAfter.getTime(), namespaces: [...wanted.namespaces] };
   return { file: grantFile({ cluster, tenant, ca: ca.cert, ...identity }, keys), grant };
 }
 
-async function findNamespaces(node: NodeClient, { kek }: Credentials, all: readonly WantedNamespace[]): Promise<GrantEntry[]> {
+async function findNamespaces(node: NodeClient, { kek }: Credentials, grant: WantedGrant): Promise<GrantEntry[]> {
   const { names, renamed } = await listVerified(node, kek);
+  if (grant.allowsSnapshots && node.protocol === 13)
+    throw new CommandError(ExitStatus.failure, `--snapshots: the node runs kiseki ${node.peer?.version}; upgrade it first`);
   const found: GrantEntry[] = [];
-  for (const wanted of all) {
+  for (const wanted of grant.namespaces) {
     const { name, isWritable } = wanted;
     const ns = names.find((one) => calledNow(renamed, one) === name);
     if (ns === undefined) throw new NodeError("not_found", `no namespace ${name}`);

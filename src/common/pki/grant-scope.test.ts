@@ -18,3 +18,11 @@ test("a scope survives its URIs; an unknown one, or none, makes the grant invali
   for (const invalid of [[...uris, "kiseki:subdir/a"], uris.slice(0, 1), uris.slice(1), ["spiffe://c/tenant/t"]])
     expect(scopeOfUris(invalid)).toBeNull();
 });
+
+test.each(["", "snapshots"])("the right to create snapshots is independent of the label %j", (label) => {
+  for (const scope of [
+    { ...SCOPE, label },
+    { ...SCOPE, label, allowsSnapshots: true },
+  ])
+    expect(scopeOfUris(urisOfScope(scope))).toEqual(scope);
+});

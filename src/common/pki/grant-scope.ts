@@ -3,6 +3,7 @@
  *
  *     spiffe://<cluster>/grant/<tenant>                  not /tenant/, so that a node without grants refuses the certificate
  *     kiseki:namespace/<ns>/<id>/rw, /ro or /<snapshot>  one for each namespace or snapshot
+ *     kiseki:label//snapshots                            optional: see SNAPSHOTS_URI
  *     kiseki:label/<label>                               optional
  */
 import { X509Certificate } from "node:crypto";
@@ -15,6 +16,11 @@ export const LABEL_PATTERN = /^[A-Za-z0-9._:@=+-]{1,128}$/;
 const GRANT_URI = /^spiffe:\/\/([^/]+)\/grant\/([^/]+)$/;
 const NAMESPACE_URI = /^kiseki:namespace\/([^/]+)\/([0-9a-f]+)\/(rw|ro|\d{1,16})$/;
 export const LABEL_PREFIX = "kiseki:label/";
+/**
+ * The right to create snapshots. No label has a slash, but 0.10.0 takes this for a label that the next URI replaces. So after a rollback
+ * the grant loses only this right.
+ */
+const SNAPSHOTS_URI = `${LABEL_PREFIX}/snapshots`;
 
 export interface GrantedNamespace {
   /** The original name, which a rename does not change. */
@@ -32,6 +38,8 @@ export interface GrantScope {
   /** Names the holder in the audit log, or is empty. */
   readonly label: string;
   readonly namespaces: readonly GrantedNamespace[];
+  /** The grant may create snapshots of its writable namespaces, and delete those that grants have created. */
+  readonly allowsSnapshots?: boolean;
 }
 
 /** Whether `pattern` selects the label. A final `*`, which no label has, stands for any text. Without a pattern, all labels match. */
@@ -44,11 +52,12 @@ export function exactLabel(pattern: string | undefined): string | undefined {
   return pattern?.endsWith("*") === true ? undefined : pattern;
 }
 
-export function urisOfScope({ cluster, tenant, label, namespaces }: GrantScope): string[] {
+export function urisOfScope({ cluster, tenant, label, namespaces, allowsSnapshots = false }: GrantScope): string[] {
   return [
     `spiffe://${cluster}/grant/${tenant}`,
     ...namespaces.map(({ ns, id, isWritable, snapshot }) => `kiseki:namespace/${ns}/${id}/${snapshot ?? (isWritable ? "rw" : "ro")}`),
-    ...(label === "" ? [] : [LABEL_PREFIX + label]),
+    ...(allowsSnapshots ? [SNAPSHOTS_URI] : []),
+    ...(label === "" && !allowsSnapshots ? [] : [LABEL_PREFIX + label]),
   ];
 }
 
@@ -62,12 +71,15 @@ export function scopeOfUris([first = "", ...rest]: readonly string[]): GrantScop
   let label = "";
   const namespaces: GrantedNamespace[] = [];
   for (const uri of rest) {
+    if (uri === SNAPSHOTS_URI) continue;
     const [, ns, id, access] = NAMESPACE_URI.exec(uri) ?? [];
     if (uri.startsWith(LABEL_PREFIX)) label = uri.slice(LABEL_PREFIX.length);
     else if (ns === undefined || id === undefined || !NAMESPACE_NAME_PATTERN.test(ns)) return null;
     else namespaces.push({ ns, id, isWritable: access === "rw", snapshot: access === "rw" || access === "ro" ? null : Number(access) });
   }
-  return namespaces.length === 0 ? null : { cluster, tenant, label, namespaces };
+  return namespaces.length === 0
+    ? null
+    : { cluster, tenant, label, namespaces, ...(rest.includes(SNAPSHOTS_URI) && { allowsSnapshots: true }) };
 }
 
 /** The entries of `old` for which `next` gives less access. */

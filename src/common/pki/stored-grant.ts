@@ -14,6 +14,7 @@ const recordSchema = z.object({
   expiresMs: z.int(),
   /** `ns` is the namespace's original name. 0.3.0 recorded only `name`, the name at the time of issue. */
   namespaces: z.array(z.object({ name: z.string(), isWritable: z.boolean(), snapshot: z.string(), ns: z.string().optional() })),
+  allowsSnapshots: z.boolean().exactOptional(),
   /** The serial number of the grant's issuer. Absent: the holder of the CA has signed it. */
   issuer: z.string().optional(),
 });

@@ -4,7 +4,7 @@
  */
 import { NodeError, type NodeErrorCode } from "./errors.ts";
 import { OLDEST_RELEASE } from "./limits.ts";
-import type { RequestOf } from "./messages.ts";
+import type { ListedGrant, OpName, RequestOf } from "./messages.ts";
 
 /** A peer of 0.10.0 looks for these flags in hello and in etcd, and silently does without a feature whose flag is missing. */
 const FLAGS = (
@@ -29,8 +29,19 @@ export function isOlderReleaseOf13(protocol: number, release: string): boolean {
 }
 
 /** A node of protocol 13 takes an update of access times as an ordinary delta, and recalls the inodes. It tracks no changed bytes. */
-export function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
+function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request }: RequestOf<"commit">): RequestOf<"commit"> {
   return { ...request, delta };
+}
+
+/** The request without the fields that protocol 13 lacks, or null if it needs no change. */
+export function requestOf13(op: OpName, request: RequestOf<OpName>): RequestOf<OpName> | null {
+  if (op !== "snapshotCreate") return op === "commit" ? commitOf13(request as RequestOf<"commit">) : null;
+  const { isRotation: _, ...older } = request as RequestOf<"snapshotCreate">;
+  return older;
+}
+
+export function grantOf13({ allowsSnapshots: _, ...grant }: ListedGrant): ListedGrant {
+  return grant;
 }
 
 /** An error of protocol 13 has its reason and its subject only in its text. */

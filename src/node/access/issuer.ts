@@ -54,7 +54,8 @@ export async function signGrant(
 
   const { cluster, ca } = readCluster(pki);
   const createdMs = Date.now();
-  const scope = { cluster, tenant: tenant.name, label, namespaces };
+  const rights = wanted.allowsSnapshots === true && { allowsSnapshots: true };
+  const scope = { cluster, tenant: tenant.name, label, namespaces, ...rights };
   const certificate = await certifyGrant({ ...ca, serialSuffix }, publicKey, scope, Math.min(createdMs + lifetimeMs, issuer.expiresAtMs));
   const { serial, notAfter } = describeCertificate(certificate);
   const listed = namespaces.map(({ ns, isWritable, snapshotName }) => ({
@@ -63,5 +64,8 @@ export async function signGrant(
     snapshot: snapshotName,
     ns,
   }));
-  return { certificate, record: { serial, label, createdMs, expiresMs: notAfter.getTime(), namespaces: listed, issuer: issuer.serial } };
+  return {
+    certificate,
+    record: { serial, label, createdMs, expiresMs: notAfter.getTime(), namespaces: listed, ...rights, issuer: issuer.serial },
+  };
 }

@@ -3,6 +3,7 @@ import { bytes, count, flag, list, mapped, matching, oneOf, operation, optional,
 import { NAMES_MAC_BYTES, NAMESPACES_MAX, RENAMED_MAX, RETIRED_MAX } from "../limits.ts";
 import { EXPIRED_AT_ONCE_MAX, HOLDS_MAX, KEEP_REASONS, SNAPSHOT_NAME_PATTERN, SNAPSHOTS_MAX } from "../model/snapshots.ts";
 import { countOrNone, namespace, namespaceName } from "./common.ts";
+import { grantIdentity } from "./grants.ts";
 
 const renamed = struct({
   /** The table's version is incremented by each change. */
@@ -53,20 +54,27 @@ const snapshot = struct({
   /** The node's clock, in milliseconds since the epoch. */
   createdMs: count,
   inodes: count,
+  /** The grant that has created the snapshot. Absent: the administrator has, which is anyone who may use the whole tenant. */
+  creator: optional(grantIdentity),
 });
 export type SnapshotInfo = TypeOf<typeof snapshot>;
+
+const LISTED_MAX = SNAPSHOTS_MAX.administrator + SNAPSHOTS_MAX.grants;
 
 const hold = struct({ id: count, tag: snapshotName });
 
 /** `ns` is a live namespace, except in snapshotUse. */
 export const SNAPSHOT_OPS = {
-  /** Flushes the write-behind of all mounts first. "exists" if the name is taken, unless by a request with the same random `token`. */
-  snapshotCreate: operation(130, { ns: namespace, name: snapshotName, token: count }, { snapshot }),
+  /**
+   * Flushes the write-behind of all mounts first. "exists" if the name is taken, unless by a request with the same random `token`.
+   * `isRotation`: the sender deletes its older snapshots next. Grants cannot make the administrator's rotation fail.
+   */
+  snapshotCreate: operation(130, { ns: namespace, name: snapshotName, token: count, isRotation: optional(flag) }, { snapshot }),
   /** Lists a namespace's snapshots, oldest first. `only` omits those of other names. `sizes`, which no grant gets, has their bytes. */
   snapshotList: operation(
     131,
     { ns: namespace, only: optional(snapshotName) },
-    { snapshots: list(snapshot, SNAPSHOTS_MAX), holds: list(hold, HOLDS_MAX), sizes: optional(list(countOrNone, SNAPSHOTS_MAX)) },
+    { snapshots: list(snapshot, LISTED_MAX), holds: list(hold, HOLDS_MAX), sizes: optional(list(countOrNone, LISTED_MAX)) },
   ),
   /** Succeeds if the snapshot does not exist, and fails if it is held. Its space is freed after the response. */
   snapshotDelete: operation(132, { ns: namespace, id: count }, {}),

@@ -1,10 +1,13 @@
 /** Snapshots on the wire. A snapshot is addressed as the read-only namespace NAMESPACE@ID, so the ordinary read requests serve it. */
 import { NAMESPACE_NAME_PATTERN } from "../limits.ts";
 
+export const SNAPSHOT_NAME_MAX_LENGTH = 128;
 /** A snapshot's name is fit for a directory name and a mount option, and admits ISO 8601 times. */
 export const SNAPSHOT_NAME_PATTERN = /^[A-Za-z0-9][A-Za-z0-9._:+-]{0,127}$/;
-/** Snapshots of one namespace. They must fit one response. */
-export const SNAPSHOTS_MAX = 1_024;
+/** The end of a name that kiseki has chosen: the time, and a number if a restore has found that taken. */
+export const OWN_TIME = /\d{4}-\d\d-\d\dT\d{6}Z(?:-\d+)?$/;
+/** Snapshots of one namespace that its administrator can create, and that all grants together can. Both must fit one response. */
+export const SNAPSHOTS_MAX = { administrator: 1_024, grants: 256 } as const;
 /**
  * Holds on all snapshots of one namespace, which must fit the response that lists the snapshots. A hold's tag has the syntax of a
  * snapshot's name.

@@ -8,6 +8,7 @@ import { badPagesOf } from "#common/sqlite/database-files.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import type { ShardReader } from "#node/metadata/engine.ts";
 import { commandRequest } from "#node/metadata/history/commands.ts";
+import { storedOrigin } from "#node/metadata/history/creators.ts";
 import { makeShard } from "#node/metadata/sqlite/create-shard.ts";
 import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { newMark } from "#node/metadata/tables/journal-mark.ts";
@@ -106,6 +107,7 @@ beforeAll(async () => {
   snapshot = new Map(live);
   await shard.commit(commandRequest({ create: "first", token: 1 }));
   await shard.commit(commandRequest({ hold: (await shard.snapshots())[0]?.id ?? 0, tag: "kept", isHeld: true }));
+  await shard.commit(commandRequest(storedOrigin({ name: "second", token: 2, creator: { serial: "4a", label: "alice" } })));
   snapshotSeq = (await shard.snapshots())[0]?.seq ?? 0;
   await change(20, 60);
   await stop("earlier");
@@ -172,8 +174,8 @@ async function examine(image: Image, text: string): Promise<number> {
   try {
     const found = await recordsOf(shard);
     let differences = compare(found, image.live, text, false);
-    const [first] = await shard.snapshots();
-    if (!text.includes("snapshots may be lost")) expect(first?.name).toBe("first");
+    const [first, second] = await shard.snapshots();
+    if (!text.includes("snapshots may be lost")) expect([first?.name, second?.creator?.label]).toEqual(["first", "alice"]);
     if (first !== undefined && !text.includes("holds of snapshots") && !text.includes("snapshots may be"))
       expect(first.holds).toEqual(["kept"]);
     if (first?.seq === snapshotSeq) differences += compare(await shard.inSnapshot(first.id, recordsOf), snapshot, text, true);

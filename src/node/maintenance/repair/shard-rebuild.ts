@@ -24,7 +24,7 @@ const SHAPES = {
   history: { hasRowids: true, columns: /^[bi]iiii[nb]b$/ },
   counters: { hasRowids: true, columns: /^niiiii$/ },
   sessions: { hasRowids: true, columns: /^nb$/ },
-  snapshots: { hasRowids: true, columns: /^ntiiii[ni]?$/ },
+  snapshots: { hasRowids: true, columns: /^ntiii[it][ni]?$/ },
   purges: { hasRowids: true, columns: /^niiii$/ },
   kept_rows: { hasRowids: true, columns: /^ii$/ },
   sqlite_autoindex_sessions_1: { hasRowids: false, columns: /^bi$/, fitsFirst: ({ length }) => length === SESSION_ID_BYTES },

@@ -7,7 +7,7 @@ import { KEY_KIND_SNAPSHOT, NODE_SESSION_ID } from "#common/protocol/model/recor
 import type { CommitRequest } from "../engine.ts";
 
 export type SnapshotCommand =
-  | { readonly create: string; readonly token: number }
+  | { readonly create: string; readonly token: number | string }
   | { readonly hold: number; readonly tag: string; readonly isHeld: boolean }
   | { readonly delete: number };
 

@@ -5,6 +5,7 @@
  *
  *   tables.ts      the schema
  *   commands.ts    creation, holds and deletion as deltas
+ *   creators.ts    the creator and the names of a grant's snapshot
  *   reader.ts      reads a snapshot
  *   purge.ts       frees the rows of deleted snapshots
  *   retained-bytes.ts  counts the bytes that only snapshots keep
@@ -150,7 +151,7 @@ export class History {
     // A row that it saw, and that died after the next snapshot, is visible to that one too.
     this.sql.setPurge.run(seq, this.#snapshots[index + 1]?.seq ?? seq, deleted.seq, 0, 0);
     this.sql.removeSnapshot.run(id);
-    this.#snapshots = this.#snapshots.toSpliced(index, 1);
+    this.#snapshots = readSnapshots(this.#db);
     this.#isPurging = true;
   }
 

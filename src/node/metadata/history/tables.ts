@@ -11,6 +11,7 @@
 import type { Database, Statement } from "bun:sqlite";
 import type { StoredSnapshot } from "../engine.ts";
 import type { KeyedRecordRow, RecordRow } from "../tables/database.ts";
+import { type SnapshotRow, withOrigins } from "./creators.ts";
 import { addRetainedCounts, deadBytesOf, hasRetainedCounts, prepareRetainedStatements, type RetainedStatements } from "./retained-bytes.ts";
 
 const SCHEMA = `
@@ -47,7 +48,7 @@ export interface DeadRow {
 type Blob = Uint8Array;
 
 export interface HistoryStatements extends RetainedStatements {
-  addSnapshot: Statement<unknown, [number, string, number, number, number, number, number | null]>;
+  addSnapshot: Statement<unknown, [number, string, number, number, number, number | string, number | null]>;
   removeSnapshot: Statement<unknown, [number]>;
   keepRecord: Statement<unknown, [number, Blob]>;
   keepCounters: Statement<unknown, [number, number, number, Blob]>;
@@ -96,12 +97,10 @@ export function addHistorySizes(db: Database): void {
 
 /** Reads the snapshots, oldest first. */
 export function readSnapshots(db: Database): StoredSnapshot[] {
-  using snapshots = db.prepare<Omit<StoredSnapshot, "holds">, []>(
-    "SELECT id, name, seq, createdMs, inodes, token, bytes FROM snapshots ORDER BY id",
-  );
+  using snapshots = db.prepare<SnapshotRow, []>("SELECT id, name, seq, createdMs, inodes, token, bytes FROM snapshots ORDER BY id");
   using holds = hasTable(db, "holds") ? db.prepare<{ id: number; tag: string }, []>("SELECT id, tag FROM holds ORDER BY id, tag") : null;
   const byId = Map.groupBy(holds?.all() ?? [], ({ id }) => id);
-  return snapshots.all().map((snapshot) => ({ ...snapshot, holds: byId.get(snapshot.id)?.map(({ tag }) => tag) ?? [] }));
+  return withOrigins(snapshots.all()).map((snapshot) => ({ ...snapshot, holds: byId.get(snapshot.id)?.map(({ tag }) => tag) ?? [] }));
 }
 
 /** Call it in a transaction. */
