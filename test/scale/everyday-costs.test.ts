@@ -142,6 +142,16 @@ const PATTERNS: Record<string, Pattern> = {
     atMost: { requests: 150 },
   },
   ...Object.fromEntries([2, 30].map((count) => [`reading 200 cached outputs beside ${count} status files`, besideStatusFiles(count)])),
+  "changing the modes of 1,500 files, of which another mount then reads every tenth": {
+    prepare: 'fill(here, 1500, 100); sh(f"ls -l {there}")\nfor i in range(1500): get(f"{here}/{i}")',
+    work: py`
+      for i, name in enumerate(os.listdir(there)):
+          os.chmod(f"{there}/{name}", 0o600)
+          if i == 4: time.sleep(0.6)
+          if i % 10 == 0: assert get(f"{here}/{name}") == content(int(name), 100)
+    `,
+    atMost: { requests: 700 },
+  },
   "saving 200 pictures of 110 KB": {
     // The other mounts have just synced `here`, so the node lets nobody buffer changes in that directory for a second.
     work: 'os.mkdir(f"{here}/new")\nfor i in range(200): put(f"{here}/new/{i}", content(i, 110_000)); time.sleep(0.005)',

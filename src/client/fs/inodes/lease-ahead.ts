@@ -49,7 +49,8 @@ export class LeaseAhead {
     const beforeMs = this.#lastChangeMs;
     this.#lastChangeMs = performance.now();
     if (this.#lastChangeMs - beforeMs > WALK_GAP_MS) {
-      this.#asked.clear();
+      // A walk that has only paused, as on a busy machine, soon repeats its last request.
+      this.#refusedCount = 0;
       return [];
     }
     // The node reclaims another mount's leases for a long walk, so a refused request is repeated, at doubling distances.

@@ -3,9 +3,10 @@ import type { Inode } from "./inode.ts";
 import { ReclaimedFiles } from "./reclaimed-files.ts";
 
 /** Misses each file once. Returns each renewal as the index of its miss and its number of names. */
-function renewals(reclaimed: ReclaimedFiles, files: readonly Inode[]): [number, number][] {
+function renewals(reclaimed: ReclaimedFiles, files: readonly Inode[], hasChanged = (_index: number) => false): [number, number][] {
   const found: [number, number][] = [];
-  for (const [index, file] of files.entries()) void reclaimed.missed(file, async (_dir, names) => void found.push([index, names.length]));
+  for (const [index, file] of files.entries())
+    void reclaimed.missed(file, hasChanged(index), async (_dir, names) => void found.push([index, names.length]));
   return found;
 }
 
@@ -25,4 +26,10 @@ test("files that have changed cause no renewal", () => {
   reclaimed.recalled(files, true);
   reclaimed.recalled(files.slice(1), false);
   expect(renewals(reclaimed, files)).toEqual([]);
+});
+
+test("a renewal waits until the misses find no more changes", () => {
+  const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(320)];
+  reclaimed.recalled(files, true);
+  expect(renewals(reclaimed, files, (index) => index <= 100 && index % 10 === 0)).toEqual([[110, 320]]);
 });

@@ -8,7 +8,7 @@ import { GET_KEYS_MAX } from "#common/protocol/limits.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { Inode } from "./inode.ts";
 
-/** A renewal recalls the leases of a walk that is still running, so a single miss causes none. */
+/** A renewal recalls the leases of a walk that is still running, so it takes several misses in a row that find no change. */
 const MISSES_MIN = 2;
 /** A miss costs about as much as this many entries of a renewal. */
 const FILES_PER_MISS = 32;
@@ -36,12 +36,13 @@ export class ReclaimedFiles {
     }
   }
 
-  /** Records that a stale inode is being fetched. Returns the renewal that this miss starts, which never rejects, or null. */
-  missed(inode: Inode, cacheNames: (dir: Inode, names: readonly Name[]) => Promise<void>): Promise<unknown> | null {
+  /** Records that a stale inode was fetched. Returns the renewal that this miss starts, which never rejects, or null. */
+  missed(inode: Inode, hasChanged: boolean, cacheNames: (dir: Inode, names: readonly Name[]) => Promise<void>): Promise<unknown> | null {
     const siblings = this.#siblings.get(inode);
     if (siblings === undefined || siblings.names.length === 0) return null;
     this.#siblings.delete(inode);
-    if (++siblings.missCount < Math.max(MISSES_MIN, siblings.names.length / FILES_PER_MISS)) return null;
+    siblings.missCount = hasChanged ? 0 : siblings.missCount + 1;
+    if (siblings.missCount < Math.max(MISSES_MIN, siblings.names.length / FILES_PER_MISS)) return null;
     const pages = Iterator.from(siblings.names.splice(0)).chunks(GET_KEYS_MAX);
     // After a failure each file is fetched when it is used.
     return Promise.all(pages.map((names) => cacheNames(siblings.dir, names))).catch(discard);
