@@ -1,6 +1,6 @@
 /**
- * The byte-range lock arithmetic of fcntl(2), shared by client and node. A list holds one file's locks in any order, and an owner's locks
- * never overlap. flock(2) locks are whole-file ranges in a separate list.
+ * The byte-range lock arithmetic of fcntl(2), shared by client and node. A list holds locks of one file in any order, and an owner's locks
+ * never overlap. flock(2) locks are whole-file ranges in a separate table (lock-table.ts).
  */
 
 /** A byte's position, 0 to 2^63: a number where it is a safe integer, else a bigint. */
@@ -20,7 +20,7 @@ export interface RangeLock {
 
 type Range = Pick<RangeLock, "start" | "end">;
 
-function overlap(a: Range, b: Range): boolean {
+export function overlap(a: Range, b: Range): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
@@ -28,10 +28,12 @@ export function blocks(lock: RangeLock, wanted: RangeLock): boolean {
   return lock.owner !== wanted.owner && (lock.isExclusive || wanted.isExclusive) && overlap(lock, wanted);
 }
 
-/** The locks that block `wanted`, ordered by start. */
-export function conflictsWith<L extends RangeLock>(locks: readonly L[], wanted: RangeLock): L[] {
-  const found = locks.filter((lock) => blocks(lock, wanted));
-  return found.sort((a, b) => (a.start < b.start ? -1 : a.start > b.start ? 1 : 0));
+/** The part of a lock that lies in the range. */
+export function clipped<L extends RangeLock>(lock: L, range: Range): L {
+  let { start, end } = range;
+  if (lock.start > start) start = lock.start;
+  if (lock.end < end) end = lock.end;
+  return { ...lock, start, end };
 }
 
 /** The list after `owner` unlocks `range`. A lock that extends beyond the range is trimmed or split. */

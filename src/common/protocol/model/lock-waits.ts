@@ -1,13 +1,14 @@
 /** The wait-for graph of lock owners, for deadlock detection (EDEADLK). */
 
 import { pushAll } from "#common/arrays.ts";
-import { conflictsWith, type RangeLock } from "./lock-ranges.ts";
+import type { RangeLock } from "./lock-ranges.ts";
+import type { LockTable } from "./lock-table.ts";
 
 /** Search limit. As on Linux, a longer cycle may go undetected. */
 const SEARCH_MAX = 1_000;
 
 interface LockedRanges {
-  readonly ranges: readonly RangeLock[];
+  readonly ranges: Pick<LockTable<RangeLock>, "conflicts">;
 }
 
 interface Wait {
@@ -36,7 +37,7 @@ export class LockWaits {
     for (let steps = 0; steps < SEARCH_MAX; steps++) {
       const wait = next.pop();
       if (wait === undefined) return false;
-      for (const { owner } of conflictsWith(wait.file.ranges, wait.wanted)) {
+      for (const { owner } of wait.file.ranges.conflicts(wait.wanted)) {
         if (owner === wanted.owner) return true;
         if (seen.has(owner)) continue;
         seen.add(owner);

@@ -3,10 +3,11 @@
  * however many mounts want it. A woken waiter has no claim: it asks again, and keeps its place if another has been faster.
  */
 import { blocks, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
+import type { LockTable } from "#common/protocol/model/lock-table.ts";
 
 /** A woken waiter that has not asked again by then is frozen, or no longer wants the lock. */
 const RETRY_MAX_MS = 500;
-/** The limit on lock comparisons for one wake-up: about a millisecond. The remaining waiters are woken unchecked. */
+/** The limit on lock comparisons for one wake-up: about a millisecond. The remaining waiters are not compared with each other. */
 const COMPARISONS_MAX = 100_000;
 
 export interface LockWait<Who> {
@@ -64,10 +65,10 @@ export class LockWaiters<Who> {
   }
 
   /** Returns who must be told to ask again, given the locks that are held. */
-  wakeUnblocked(held: { readonly flocks: readonly RangeLock[]; readonly ranges: readonly RangeLock[] }): Set<Who> {
+  wakeUnblocked(held: { of(isFlock: boolean): Pick<LockTable<RangeLock>, "firstConflict"> }): Set<Who> {
     const woken = new Set<Who>();
     if (this.#waits.size === 0) return woken;
-    const [flocks, ranges] = [[...held.flocks], [...held.ranges]];
+    const [flocks, ranges]: [RangeLock[], RangeLock[]] = [[], []];
     for (const [name, { isFlock, wanted }] of this.#waits) if (this.isWoken(name)) (isFlock ? flocks : ranges).push(wanted);
     let comparisons = 0;
     for (const [name, { who, isFlock, wanted, end }] of this.#waits) {
@@ -75,7 +76,7 @@ export class LockWaiters<Who> {
       const taken = isFlock ? flocks : ranges;
       const blocker = comparisons < COMPARISONS_MAX ? taken.findIndex((lock) => blocks(lock, wanted)) : -1;
       comparisons += blocker < 0 ? taken.length : blocker;
-      if (blocker >= 0) continue;
+      if (blocker >= 0 || held.of(isFlock).firstConflict(wanted) !== undefined) continue;
       end();
       taken.push(wanted);
       this.#wokenAtMs.set(name, performance.now());

@@ -1,7 +1,8 @@
 /** The lock state of one file: its inode number, the locked ranges and their owners. */
 import { LOCKS_PER_FILE_MAX } from "#common/protocol/limits.ts";
 import type { LockTables } from "#common/protocol/messages.ts";
-import { conflictsWith, type RangeLock, withLock, withoutRange } from "#common/protocol/model/lock-ranges.ts";
+import type { RangeLock } from "#common/protocol/model/lock-ranges.ts";
+import { type LockChange, LockTable } from "#common/protocol/model/lock-table.ts";
 import { LockWaiters } from "./lock-waiters.ts";
 import type { Member as AnyMember } from "./member.ts";
 import type { Revocation } from "./revocation.ts";
@@ -19,10 +20,12 @@ interface SessionLock extends RangeLock {
 export class LockedFile {
   readonly ns: string;
   readonly ino: number;
-  /** The session that grants this file's locks locally. If null, the lists below are complete. */
+  /** The session that grants this file's locks locally. If null, the tables below are complete. */
   delegate: Member | null = null;
-  flocks: SessionLock[] = [];
-  ranges: SessionLock[] = [];
+  readonly flocks = new LockTable<SessionLock>();
+  readonly ranges = new LockTable<SessionLock>();
+  /** The number of locks of each session that has any. */
+  readonly holders = new Map<Member, number>();
   readonly waiting = new LockWaiters<Member>();
   /** The revoked locks of silent sessions that may return. The node must see every grant meanwhile, so the file is not delegated. */
   readonly revocations = new Map<Member, Revocation>();
@@ -48,63 +51,65 @@ export class LockedFile {
   }
 
   isOnlyOf(member: Member): boolean {
-    const isOther = (other: { member: Member }): boolean => other.member !== member;
-    return !this.flocks.some(isOther) && !this.ranges.some(isOther) && !this.waiting.hasOthers(member);
+    return this.holders.keys().every((holder) => holder === member) && !this.waiting.hasOthers(member);
   }
 
   get isIdle(): boolean {
-    return (
-      this.delegate === null &&
-      this.flocks.length + this.ranges.length + this.waiting.size + this.revocations.size === 0 &&
-      !this.isContested
-    );
+    return this.delegate === null && this.holders.size + this.waiting.size + this.revocations.size === 0 && !this.isContested;
   }
 
   get mayWait(): boolean {
     return this.waiting.size < LOCKS_PER_FILE_MAX;
   }
 
+  of(isFlock: boolean): LockTable<SessionLock> {
+    return isFlock ? this.flocks : this.ranges;
+  }
+
   conflicts(isFlock: boolean, member: Member, lock: RangeLock): SessionLock[] {
-    return conflictsWith(isFlock ? this.flocks : this.ranges, owned(member, lock));
+    return [...this.of(isFlock).conflicts(owned(member, lock))];
   }
 
   /** Applies a lock. Returns false if a lock limit would be exceeded. */
   set(isFlock: boolean, member: Member, lock: RangeLock): boolean {
-    const before = isFlock ? this.flocks : this.ranges;
-    const after = withLock(before, owned(member, lock));
-    if (after.length > before.length && (after.length > LOCKS_PER_FILE_MAX || member.isFull)) return false;
-    this.#replace(isFlock, member, after);
+    const table = this.of(isFlock);
+    const change = table.locking(owned(member, lock));
+    const growth = change.added.length - change.removed.length;
+    if (growth > 0 && (table.size + growth > LOCKS_PER_FILE_MAX || member.isFull)) return false;
+    this.#apply(isFlock, member, change);
     return true;
   }
 
   unset(isFlock: boolean, member: Member, lock: RangeLock): void {
-    const { owner } = owned(member, lock);
-    this.#replace(isFlock, member, withoutRange(isFlock ? this.flocks : this.ranges, owner, lock));
+    this.#apply(isFlock, member, this.of(isFlock).unlocking(owned(member, lock)));
   }
 
   /** Imports the locks that the session granted under its delegation. */
   importLocks(member: Member, { flocks, ranges }: LockTables): void {
-    this.#replace(true, member, [...this.flocks, ...flocks.map((lock) => owned(member, lock))]);
-    this.#replace(false, member, [...this.ranges, ...ranges.map((lock) => owned(member, lock))]);
+    this.#apply(true, member, { removed: [], added: flocks.map((lock) => owned(member, lock)) });
+    this.#apply(false, member, { removed: [], added: ranges.map((lock) => owned(member, lock)) });
   }
 
   /** Removes the session's locks, waits and delegation. */
   drop(member: Member): void {
-    const isOther = (lock: SessionLock): boolean => lock.member !== member;
-    this.#replace(true, member, this.flocks.filter(isOther));
-    this.#replace(false, member, this.ranges.filter(isOther));
+    for (const isFlock of [true, false]) {
+      const removed = [...this.of(isFlock).values()].filter((lock) => lock.member === member);
+      this.#apply(isFlock, member, { removed, added: [] });
+    }
     if (this.delegate === member) this.delegate = null;
     this.waiting.removeAllOf(member);
     member.files.delete(this);
   }
 
-  /** Replaces a lock table with `locks`, in which only the locks of `member` may differ. */
-  #replace(isFlock: boolean, member: Member, locks: SessionLock[]): void {
-    member.lockCount += locks.length - (isFlock ? this.flocks : this.ranges).length;
-    if (isFlock) this.flocks = locks;
-    else this.ranges = locks;
-    const isOwn = (lock: SessionLock): boolean => lock.member === member;
-    if (this.flocks.some(isOwn) || this.ranges.some(isOwn)) member.files.add(this);
+  /** Applies a change to the locks of `member`. */
+  #apply(isFlock: boolean, member: Member, change: LockChange<SessionLock>): void {
+    this.of(isFlock).apply(change);
+    const growth = change.added.length - change.removed.length;
+    member.lockCount += growth;
+    const count = (this.holders.get(member) ?? 0) + growth;
+    if (count > 0) this.holders.set(member, count);
+    else this.holders.delete(member);
+    if (count > 0) member.files.add(this);
     else if (this.delegate !== member) member.files.delete(this);
   }
 }

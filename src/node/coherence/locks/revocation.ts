@@ -4,7 +4,7 @@
  */
 
 import type { DeclaredLocks } from "#common/protocol/messages.ts";
-import { conflictsWith, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
+import { blocks, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
 
 /** Exclusive grants, or distinct shared ones, after which all locks of the session count as lost. Until then the file cannot be delegated. */
 const GRANTS_MAX = 64;
@@ -27,7 +27,7 @@ export class Revocation {
   /** A delegation is declared for writes under locks that were released since: any grant may have missed them. */
   spares({ isDelegated, flocks, ranges }: DeclaredLocks): boolean {
     if (isDelegated) return this.#flocks.length + this.#ranges.length === 0;
-    const isClearOf = (granted: RangeLock[]) => (lock: RangeLock) => conflictsWith(granted, lock).length === 0;
+    const isClearOf = (granted: RangeLock[]) => (lock: RangeLock) => !granted.some((other) => blocks(other, lock));
     return flocks.every(isClearOf(this.#flocks)) && ranges.every(isClearOf(this.#ranges));
   }
 }
