@@ -29,7 +29,7 @@ test("[SHARE-19] after an outage of the node's link, the first mount that return
   expect(await early.do("flock f ex")).toBe("EAGAIN");
   const status = async (): Promise<string> =>
     runOk(KISEKI, ["status", "--data-addr", node.addr, "--credentials", await node.credentials("t")]);
-  expect(await status()).toMatch(/^ {2}recovery t: 1 of 2 clients back; \d+ s left unless more return$/m);
+  expect(await status()).toMatch(/^ {2}recovery t: 1 of 2 clients back; [\d.]+ s left unless more return$/m);
 
   await network.heal();
   expect(await late.all("write f kept", "fsync f", "close f")).toEqual(["4", "ok", "ok"]);
