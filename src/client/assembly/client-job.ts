@@ -27,6 +27,8 @@ export interface ClientJob {
   readonly usesRanges?: boolean;
   /** The limit on small transfers in flight, for a client that works on more small files at once than the applications of a mount do. */
   readonly smallInFlightMax?: number;
+  /** How long prefetched data waits for its read in bypass mode. */
+  readonly unreadMs?: number;
 }
 
 /** The previous process's pool. That process owns it until the handover completes. */

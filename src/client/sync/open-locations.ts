@@ -24,6 +24,8 @@ const PARENT_MODE = 0o755;
 const SMALL_IN_FLIGHT_MAX = 128;
 /** No kernel keeps inode numbers here. With the default, this memory would grow until 330,000 files have passed. */
 const EVICTED_MAX = 32_768;
+/** A sync works in many directories at once, so on a busy machine it reads a prefetched file many seconds later. */
+const UNREAD_MS = 60_000;
 const GONE = "the namespace was just deleted or renamed; see: kiseki namespace list";
 
 /** The job's own namespaces, snapshot and caches are ignored. @throws CommandError, TransportError, NodeError, IntegrityError */
@@ -35,6 +37,7 @@ export async function openNamespaces(job: FilesystemJob, locations: readonly Loc
   const opened = await openFilesystem({
     ...job,
     smallInFlightMax: SMALL_IN_FLIGHT_MAX,
+    unreadMs: UNREAD_MS,
     evictedMax: EVICTED_MAX,
     config: { ...job.config, namespaces, snapshot: null, ...caches },
   });

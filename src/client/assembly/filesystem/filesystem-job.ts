@@ -16,7 +16,7 @@ type MountOption =
   | "writebackCache"
   | "sharedMmap";
 
-export interface FilesystemJob extends Pick<ClientJob, "credentials" | "log" | "smallInFlightMax"> {
+export interface FilesystemJob extends Pick<ClientJob, "credentials" | "log" | "smallInFlightMax" | "unreadMs"> {
   readonly config: ClientConfig & Partial<Pick<MountConfig, MountOption>>;
   /** Ends the waits for a storage node, when opening and when closing. */
   readonly stop: AbortSignal;

@@ -107,12 +107,18 @@ export class BlockFetcher {
   readonly #fetches = new Map<string, Fetch[]>();
   /** A flag for each cell: 1 if it was prefetched, and no reader has used it yet. */
   readonly #isPrefetched: Uint8Array;
+  readonly #unreadMs: number;
   #expiryTimer: ReturnType<typeof setTimeout> | null = null;
 
-  constructor(arena: BlockArena, transfer: ContentTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
+  constructor(
+    arena: BlockArena,
+    transfer: ContentTransfer,
+    options: { caches: boolean; disk?: DiskCache | null; unreadMs?: number | undefined },
+  ) {
     this.arena = arena;
     this.transfer = transfer;
     this.caches = options.caches;
+    this.#unreadMs = options.unreadMs ?? UNREAD_MS;
     this.tiers = new TieredReads(
       options.disk ?? null,
       (ref, first, cells, isStream) => transfer.get(ref, first, cells, isStream),
@@ -266,7 +272,7 @@ export class BlockFetcher {
       this.#expiryTimer = null;
       const hasSpent = this.arena.zeroIdleSpent();
       if (this.arena.forgetStale((key) => !this.caches || key.startsWith(DIRECT_PREFIX)) > 0 || hasSpent) this.#expireLater();
-    }, UNREAD_MS).unref();
+    }, this.#unreadMs).unref();
   }
 
   /** Evicts pinned cells whose blocks L1 is not to keep. A stream's next blocks overwrite them, so they are zeroed only after it ends. */

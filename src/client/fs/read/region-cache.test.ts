@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, jest, test } from "bun:test";
 import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { encodeRegion } from "../records/composition.ts";
@@ -80,4 +80,17 @@ test.each([
   regions.add(file, encodeRegion(map, generation).plaintext);
   const whole = regions.pinWholeFile(file);
   expect(whole === null ? undefined : Buffer.from(whole.bytes).toString()).toBe(expected);
+});
+
+test.each([
+  [undefined, false],
+  [60_000, true],
+])("in bypass mode with unreadMs %p, an unread record is kept for 3 s: %p", (unreadMs, isKept) => {
+  jest.useFakeTimers();
+  const regions = new RegionCache(new BlockFetcher(new BlockArena(ARENA_MIN_BYTES), null, { caches: false, unreadMs }));
+  const file = fileOf();
+  regions.add(file, Buffer.alloc(RECORD_BYTES));
+  jest.advanceTimersByTime(3_000);
+  jest.useRealTimers();
+  expect(regions.copy(file) !== null).toBe(isKept);
 });
