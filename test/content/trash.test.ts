@@ -74,3 +74,21 @@ test("[SPACE-7] the tenant's policy sets the retention unless a mount option doe
   expect((await sh(without, `ls ${TRASH}/* | wc -l`)).trim()).toBe("1");
   await without.unmount();
 });
+
+test.each([
+  [1_100, 1],
+  [100, 60_000],
+])("an empty file and a directory with %d extended attributes of %d bytes come back from the trash with all", async (count, size) => {
+  const mount = await TestMount.mount(await TestNode.start(), { args: ["-o", "trash_days=2"] });
+  const python = (code: string): Promise<string> =>
+    runOk("python3", ["-c", `import os\nwanted = {f"user.{i}": bytes([i % 256]) * ${size} for i in range(${count})}\n${code}`], {
+      cwd: mount.path,
+    });
+  await sh(mount, "mkdir d; : > d/empty");
+  await python('for path in "d", "d/empty":\n  for name in wanted: os.setxattr(path, name, wanted[name])');
+  await sh(mount, `rm -r d; ${KISEKI} trash restore ${mount.path}/d`);
+  expect(await python('for path in "d", "d/empty": print({name: os.getxattr(path, name) for name in os.listxattr(path)} == wanted)')).toBe(
+    "True\nTrue\n",
+  );
+  await mount.unmount();
+});

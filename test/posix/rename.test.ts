@@ -191,3 +191,20 @@ lab.same(
     tree()
   `,
 );
+
+lab.prints(
+  "a directory moves below 1,000 ancestors, and gets ELOOP below more",
+  py`
+    top = os.getcwd()
+    for name in "one", "other": os.mkdir(name)
+    put("file")
+    assert os.path.ismount("..")
+    for _ in range(999): os.mkdir("d"); os.chdir("d")
+    os.rename(f"{top}/one", "one"); os.chdir("one")
+    try: os.rename(f"{top}/other", "other")
+    except OSError as error: print(errno.errorcode[error.errno])
+    os.rename(f"{top}/file", "file")
+    print(os.listdir("."), sorted(os.listdir(top)))
+  `,
+  ["ELOOP", "['file'] ['d', 'other']"],
+);

@@ -14,6 +14,8 @@ import type { PlainPut } from "../shard/change.ts";
 
 const SET_GID = 0o2000;
 const PERMISSIONS = 0o7777;
+/** A copy is created with this many extended attributes, besides its ACLs. At 64 KiB each, they fit one commit. */
+const XATTRS_AT_ONCE = 8;
 const NO_XATTRS: ReadonlyMap<Name, Uint8Array> = new Map();
 
 export interface InodeDetails {
@@ -31,6 +33,8 @@ export class NewInode {
   readonly time: Timestamp;
   readonly type: number;
   readonly attributes: InodeAttributes;
+  /** The extended attributes of a copy that its creator must set afterwards. */
+  laterXattrs: readonly [Name, Uint8Array][] = [];
   #xattrs = NO_XATTRS;
 
   /** `defaultAcl`: the default ACL of `dir`, which replaces the caller's umask. */
@@ -121,7 +125,10 @@ export class NewInode {
     const { uid, gid, atimeSec, atimeNsec, mtimeSec, mtimeNsec } = original;
     Object.assign(this.attributes, { mode: this.type | (original.mode & PERMISSIONS), uid, gid, atimeSec, atimeNsec, mtimeSec, mtimeNsec });
     setBirthUs(this.attributes, birthUsOf(original));
-    this.#setXattrs(xattrs);
+    this.laterXattrs = [...xattrs].filter(([name]) => name !== ACCESS_ACL && name !== DEFAULT_ACL).slice(XATTRS_AT_ONCE);
+    const first = new Map(xattrs);
+    for (const [name] of this.laterXattrs) first.delete(name);
+    this.#setXattrs(first);
   }
 
   #setXattrs(xattrs: ReadonlyMap<Name, Uint8Array>): void {

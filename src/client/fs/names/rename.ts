@@ -17,8 +17,8 @@ import { hashText } from "../shard/loaded.ts";
 import { bump, dentryPut, type Entries, entryOf, type Found, type RemovalChecks, withChange } from "./entries.ts";
 import { NewInode } from "./new-inode.ts";
 
-/** Directories between one and the root: a path has 4,096 bytes, so at most half as many. */
-const DEPTH_MAX = 2_048;
+/** A directory's move checks each of its new ancestors. With its other items, these must fit one commit (COMMIT_ITEMS_MAX). */
+const ANCESTORS_MAX = 1_000;
 
 export class Renamer {
   readonly #entries: Entries;
@@ -211,10 +211,10 @@ export class Renamer {
     return from === to ? [] : [from, to].filter(({ ino }) => kernel?.cachesNames?.(ino) === true).map(({ number }) => number);
   }
 
-  /** Adds checks that keep concurrent renames from moving `dir` inside `moved`. Throws EINVAL if it is already there. */
+  /** Adds checks that keep concurrent renames from moving `dir` inside `moved`. Throws EINVAL if it is already there, and ELOOP. */
   async #checkNotInside(moved: Inode, dir: Inode, checks: Check[], ancestors: Inode[]): Promise<void> {
     let at = dir;
-    for (let depth = 0; depth < DEPTH_MAX; depth++) {
+    while (ancestors.length <= ANCESTORS_MAX) {
       if (at === moved) throw new FsError("EINVAL");
       if (at.isCorrupt) throw new CorruptionError(`inode ${at.ino}`);
       if (at.stored.parent === 0 || at.stored.parent === at.number) return;

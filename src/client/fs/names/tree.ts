@@ -15,6 +15,7 @@ import { sumHashes } from "#client/crypto/file-id.ts";
 import type { Check } from "#common/protocol/messages.ts";
 import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { loadAcl, mayHaveAcl } from "../inodes/acls.ts";
+import { setXattr } from "../inodes/attributes.ts";
 import { requireMayAdd, requireMayChange, requireMayRemove } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";
@@ -132,6 +133,7 @@ export class Tree {
     dir.directory.apply(name, entryOf(created, result.seq, hash));
     const inode = created.adopt(this.#namespace, result.seq, result.leased.length > 0);
     inode.named(dir, name);
+    for (const [key, value] of created.laterXattrs) await setXattr(this.#namespace, inode, key, value, 0);
     return inode;
   }
 
