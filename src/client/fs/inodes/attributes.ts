@@ -8,7 +8,7 @@ import { FileType, type InodeAttributes } from "../records/inode-record.ts";
 import { applyPending, type PendingAttributes } from "../records/pending-attributes.ts";
 import { XattrDigest } from "../records/xattr-sum.ts";
 import type { PlainPut } from "../shard/change.ts";
-import type { Xattrs } from "../shard/loaded.ts";
+import { type Xattrs, xattrBytes, xattrsOf } from "../shard/loaded.ts";
 import type { Inode } from "./inode.ts";
 import { changeInode, type InodeChange } from "./inode-change.ts";
 import type { NamespaceCache } from "./namespace.ts";
@@ -21,7 +21,7 @@ const XATTR_LIST_MAX_BYTES = 65_536;
 /** File capabilities. A change of content or owner clears them (capabilities(7)). */
 export const CAPABILITY_XATTR = "security.capability";
 const PERMISSIONS = 0o7777;
-const NO_XATTRS: Xattrs = { found: new Map(), corrupt: new Set() };
+const NO_XATTRS = xattrsOf(new Map());
 /** The sum when only corrupt extended attributes remain. It differs from the empty sum, so that they are still fetched. */
 const ONLY_CORRUPT = "\xff".repeat(16);
 
@@ -104,7 +104,9 @@ export async function loadXattrs(namespace: NamespaceCache, inode: Inode): Promi
     const xattrs = await namespace.shard.xattrs(inode);
     // With a corrupt record the sum cannot be verified. The others are only known to belong to this inode.
     if (xattrs.corrupt.size > 0 || digestOf(xattrs).sum === inode.stored.xattrSum) {
-      if (version === inode.version) inode.cacheXattrs(xattrs);
+      namespace.trimContents();
+      // An inode that was evicted meanwhile would never return its part of the budget.
+      if (version === inode.version && (inode.isOrphan || namespace.peek(inode.number) === inode)) inode.cacheXattrs(xattrs);
       return xattrs;
     }
     await retry.afterConflict([inode]);
@@ -187,15 +189,17 @@ export async function changeXattr(
       changed = () => {
         // The map is reused: a copy for each change would take quadratic time.
         const found = before === NO_XATTRS ? new Map<Name, Uint8Array>() : (before.found as Map<Name, Uint8Array>);
+        const bytes = before.bytes + xattrBytes(name, value) - xattrBytes(name, found.get(name));
         if (value === null) found.delete(name);
         else found.set(name, value);
-        const after = { found, corrupt };
+        const after = { found, corrupt, bytes };
         digests.set(after, digest);
         return after;
       };
       if (value === null) return { attributes, request, deletes: [key] };
       return { attributes, request, puts: [xattrPut(key, inode.fileId, name, value)] };
     });
+    namespace.trimContents();
     inode.cacheXattrs(changed());
   });
 }

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { KIB, LEASE_INOS_MAX, MIB, ROOT_INO } from "#common/protocol/limits.ts";
 import { FileType } from "../records/inode-record.ts";
+import { xattrsOf } from "../shard/loaded.ts";
 import { Inode } from "./inode.ts";
 import { InodeBudget } from "./inode-budget.ts";
 import { InodeTable } from "./inode-table.ts";
@@ -71,7 +72,7 @@ test.each([4, 40])("the entries and extents of %d projects stay within one budge
         contents.bytes -= own.bytes;
         own.bytes = 0;
       };
-      const inode = { number, hasContent: true, cachedDirectory: { forget }, content: { evictStored } };
+      const inode = { number, hasContent: true, cachedDirectory: { forget }, content: { evictStored }, evictXattrs() {} };
       table.add(inode, 0);
       table.trimDirectories(inode);
     }
@@ -79,4 +80,17 @@ test.each([4, 40])("the entries and extents of %d projects stay within one budge
   });
   expect(sum(tables.map(({ memory }) => memory.directories.entries))).toBeWithin(130_000, 262_145);
   expect(sum(tables.map(({ memory }) => memory.contents.bytes))).toBeWithin(15 * MIB, 32 * MIB + 1);
+});
+
+test.each(["closed", "open"])("the extended attributes of %s files stay within the budget, and leave it with their inodes", (state) => {
+  const budget = new InodeBudget();
+  const value = new Uint8Array(64 * KIB);
+  const { table } = project(budget, 3_000, (inode) => {
+    if (state === "open") inode.opened();
+    inode.cacheXattrs(xattrsOf(new Map([["user.large", value]])));
+  });
+  const inodes = [...table.values()];
+  expect(inodes.filter(({ xattrs }) => xattrs !== null).length * value.length).toBeWithin(15 * MIB, 32 * MIB);
+  for (const { number } of inodes) table.drop(number);
+  expect(budget.used.contentBytes).toBe(0);
 });

@@ -12,7 +12,7 @@ const LIMITS = {
   inodes: 65_536,
   /** Cached entries of directories, about 150 bytes each. */
   entries: 262_144,
-  /** Cached extents and inline data. */
+  /** Cached extents, inline data and extended attributes. */
   contentBytes: 32 * MIB,
   /** File id tags of evicted inodes, about 40 bytes each: enough for those that a kernel still references. */
   tags: 262_144,

@@ -11,6 +11,7 @@ import { emptyAttributes, FileType, type InodeAttributes } from "../records/inod
 import { birthUsOf, setAclSummary, setBirthUs } from "../records/spare-fields.ts";
 import { xattrSum } from "../records/xattr-sum.ts";
 import type { PlainPut } from "../shard/change.ts";
+import { xattrsOf } from "../shard/loaded.ts";
 
 const SET_GID = 0o2000;
 const PERMISSIONS = 0o7777;
@@ -98,7 +99,7 @@ export class NewInode {
     const counters = isDirectory ? { links: 0, entries: 0, mtimeSec: 0, mtimeNsec: 0, bumps: 0 } : null;
     const { number, attributes } = this;
     const inode = namespace.adopt({ number, version, isCorrupt: false, attributes, counters, region0: null, leased });
-    if (this.#xattrs.size > 0) inode.cacheXattrs({ found: new Map(this.#xattrs), corrupt: new Set() });
+    if (this.#xattrs.size > 0) inode.cacheXattrs(xattrsOf(new Map(this.#xattrs)));
     if (isDirectory) {
       const { directory } = inode;
       directory.isLeased = leased;

@@ -27,7 +27,7 @@ function openFile(onRequest = () => {}) {
   const { contents } = table.memory;
   const stored = { size: FILE_BYTES, generation: 1, regionGenerations: Array(100).fill(1) };
   const addFile = (number: number, state = {}) => {
-    const file = { number, size: FILE_BYTES, stored, hasContent: true, isPinned: true, regionPlace: null, ...state };
+    const file = { number, size: FILE_BYTES, stored, hasContent: true, isPinned: true, regionPlace: null, evictXattrs() {}, ...state };
     Object.assign(file, { content: new FileContent(contents, file), knownInKernel: new KernelFile(file) });
     table.add(file);
     return file;

@@ -45,6 +45,19 @@ export interface Xattrs {
   readonly found: ReadonlyMap<Name, Uint8Array>;
   /** Record keys (hexadecimal) of the corrupt ones. */
   readonly corrupt: ReadonlySet<string>;
+  /** The memory of `found`, by xattrBytes. */
+  readonly bytes: number;
+}
+
+/** The memory of a cached extended attribute, apart from its name and value. */
+const XATTR_OVERHEAD_BYTES = 150;
+
+export function xattrBytes(name: Name, value: Uint8Array | null | undefined): number {
+  return value == null ? 0 : XATTR_OVERHEAD_BYTES + name.length + value.length;
+}
+
+export function xattrsOf(found: Xattrs["found"], corrupt: Xattrs["corrupt"] = new Set()): Xattrs {
+  return { found, corrupt, bytes: found.entries().reduce((sum, [name, value]) => sum + xattrBytes(name, value), 0) };
 }
 
 export interface LoadedDentry {
