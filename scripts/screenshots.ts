@@ -3,9 +3,9 @@ import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { TestCluster } from "#test/support/cluster/test-cluster.ts";
 import { freePort } from "#test/support/free-port.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "#test/support/harness.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "#test/support/harness.ts";
 import { BrowserPage } from "#test/support/monitoring/browser.ts";
-import { emptyPageCache } from "./benchmarks/harness/machine.ts";
+import { dropKernelCache } from "#test/support/mount/kernel-cache.ts";
 import { onDataset, onFile, shell } from "./benchmarks/harness/workload.ts";
 
 const PICTURES = join(import.meta.dir, "../docs/pictures");
@@ -24,7 +24,7 @@ const INTO_EPOCH_MS = 4_000;
 async function mountWithDataset(node: Pick<TestNode, "addr" | "credentials">, port: number): Promise<TestMount> {
   const mount = await TestMount.mount(node, { tenant: TENANT, path: "/mnt/data", args: ["-o", `http=${port},cache_l2_max=${L2_MAX}`] });
   await onDataset("create", { ...DATASET, path: join(mount.path, "train") }, LOADERS);
-  await emptyPageCache();
+  await dropKernelCache(mount);
   return mount;
 }
 
@@ -35,8 +35,9 @@ async function train({ path }: TestMount, takePictures: () => Promise<void>): Pr
   for (let count = 1; performance.now() < endMs; count++) {
     await epoch();
     await onFile("write", { path: join(path, `checkpoint-${count}`), seed: count, bytes: CHECKPOINT_BYTES });
+    await shell('rm -f "$1"', join(path, `checkpoint-${count - 1}`));
     // As if the dataset were larger than the machine's memory.
-    await shell('rm -f "$1"; echo 1 >/proc/sys/vm/drop_caches', join(path, `checkpoint-${count - 1}`));
+    await dropKernelCache({ path });
   }
   await Promise.all([epoch(), Bun.sleep(INTO_EPOCH_MS).then(takePictures)]);
 }
@@ -51,8 +52,9 @@ async function pictureSingleNode(): Promise<void> {
   const admin = ["--data-addr", node.addr, "--credentials", await node.credentials(TENANT), "--ca", join(node.dataDir, "pki")];
   await runOk(KISEKI, ["namespace", "create", "climate", "--bytes", "10T", "--inodes", "2M", ...admin]);
   await runOk(KISEKI, ["namespace", "create", "genomics", "--bytes", "50T", "--inodes", "5M", ...admin]);
+  await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", tempDirectory("backup-")]);
   const mount = await mountWithDataset(node, mountPort);
-  const [ofMount, ofNode] = [await dashboard(mountPort, 834), await dashboard(nodePort, 1_220)];
+  const [ofMount, ofNode] = [await dashboard(mountPort, 834), await dashboard(nodePort, 1_245)];
   await ofNode.prefer("dark");
   await train(mount, async () => {
     await ofMount.picture(join(PICTURES, "page-mount.png"));
@@ -64,10 +66,11 @@ async function pictureFailover(): Promise<void> {
   const ports = new Map<string, number>();
   for (const name of ["a", "b", "c"]) ports.set(name, await freePort());
   const cluster = await TestCluster.start({ etcd: { members: 3 }, serve: (name) => ["--http", String(ports.get(name))] });
+  await runOk(KISEKI, ["backup", "--cluster", cluster.file, "--data-dir", cluster.node("a").dataDir, "--to", tempDirectory("backup-")]);
   const mount = await mountWithDataset(cluster, await freePort());
   await cluster.node(await cluster.owner(TENANT)).kill();
   await shell('touch "$1/failover" && sync -d "$1"', mount.path);
-  const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_690);
+  const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_720);
   await train(mount, () => page.picture(join(PICTURES, "page-cluster.png")));
 }
 

@@ -7,7 +7,7 @@ import type { PageData } from "#common/dashboard/page-data.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { BrowserPage } from "../support/monitoring/browser.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 
@@ -33,7 +33,13 @@ async function checkedMetrics(name: string): Promise<string> {
 
 beforeAll(async () => {
   for (const name of ["a", "b", "c", "mount"]) ports.set(name, await freePort());
-  cluster = await TestCluster.start({ etcd: { members: 3 }, serve: (name) => ["--http", String(ports.get(name)), "--chunk-servers", "1"] });
+  // A browser's start can stall a node on a busy machine, which must not cause a failover.
+  const init = ["--lease", "10s"];
+  cluster = await TestCluster.start({
+    init,
+    etcd: { members: 3 },
+    serve: (name) => ["--http", String(ports.get(name)), "--chunk-servers", "1"],
+  });
   mount = await TestMount.mount(cluster, { args: ["-o", `http=${ports.get("mount")}`] });
   await write();
   await cluster.untilHealthy();
@@ -97,6 +103,24 @@ test("the dashboard of a node that only transfers chunks counts them as throughp
     await write();
     return ((await (await fetch(`http://127.0.0.1:${ports.get(other)}/data`)).json()) as PageData).writtenBytes > 0;
   }, "a chunk to go by it");
+});
+
+test("a node that is not the owner names the owner, labels what each part covers, and shows another node's backup", async () => {
+  const owner = await cluster.owner();
+  const { addr, dataDir } = cluster.node(owner);
+  await runOk(KISEKI, ["backup", "--cluster", cluster.file, "--data-dir", dataDir, "--to", tempDirectory("backup-")]);
+  const page = await BrowserPage.open(`http://127.0.0.1:${ports.get(owner === "a" ? "b" : "a")}/`, { width: 1180, height: 1840 });
+  await page.until("window.notes?.textContent.includes('The last good full backup began')");
+  await page.until("health.textContent === 'This node knows of no problem.'");
+  expect(await page.value("notes.textContent")).toStartWith(`Node ${owner} (${addr}) is the owner of t:`);
+  expect(await page.value("[...document.querySelectorAll('h2')].map((title) => title.textContent)")).toEqual([
+    ...["Throughput", "Latency of requests", "Requests", "Space in use"].map((title) => `${title} this node`),
+    ...["Nodes", "Owners", "etcd"].map((title) => `${title} whole cluster`),
+    ...["Chunk servers", "Tenants", "Namespaces"].map((title) => `${title} this node`),
+    "Clients whole cluster",
+  ]);
+  expect(await page.value("charts.innerText")).toContain("this node's metadata disk");
+  await page.value("location = 'about:blank'");
 });
 
 test("kiseki status names the nodes and the owner, for a mount, a remote node and a local node", async () => {

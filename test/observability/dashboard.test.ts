@@ -6,9 +6,11 @@ import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { BrowserPage } from "../support/monitoring/browser.ts";
+import { connect, identityIn } from "../support/node/modified-client.ts";
 
 const WIDE = { width: 1180, height: 1260 };
 const NARROW = { width: 400, height: 900 };
+const PHONE = { width: 390, height: 900 };
 const SECRET_NAME = "name-that-nobody-may-see";
 
 let node: TestNode;
@@ -94,12 +96,60 @@ test("a node's dashboard lists tenants, namespaces and clients, follows the syst
   );
   expect(await page.value("document.querySelector('#tables td').textContent")).toBe("t");
   expect(await page.value("document.querySelector('#tables .bad').parentElement.innerText")).toMatch(/^t\s+climate\s+95 %, nearly full\s/);
+  expect(await page.value("warnings.textContent")).toContain("the quota is nearly full: t/climate");
   expect(page.complaints).toEqual([]);
   await page.value("document.getElementById('theme').click()");
   await page.until("document.documentElement.dataset.theme === 'light'");
   await mount.unmount();
   await node.stop();
-  await page.until("document.getElementById('health').dataset.state === 'bad'");
+  await page.until("document.getElementById('health').textContent.startsWith('No response')");
+});
+
+test("both banners tell of a quota that refuses writes, a node's also of its backups, and a client's row fits a phone", async () => {
+  const [nodePort, mountPort] = [await freePort(), await freePort()];
+  const own = await TestNode.start({ args: ["--http", String(nodePort)] });
+  const connection = [...(await mountArguments(own)), "--ca", join(own.dataDir, "pki")];
+  const admin = (...args: string[]) => runOk(KISEKI, [...args, ...connection]);
+  await admin("namespace", "create", "climate", "--bytes", "20M");
+  const label = "alice:job-17-with-a-rather-long-name";
+  const grant = join(tempDirectory(), "grant.json");
+  await admin("tenant", "grant", "t", "--namespace", "climate:rw", "--expires", "1h", "--label", label, "--out", grant);
+  const job = { addr: own.addr, credentials: async () => grant };
+  const { path } = await TestMount.mount(job, { namespace: "climate", args: ["-o", `http=${mountPort}`] });
+  const ofNode = await BrowserPage.open(`http://127.0.0.1:${nodePort}/`, PHONE);
+  const ofMount = await BrowserPage.open(`http://127.0.0.1:${mountPort}/`, PHONE);
+  const untilBanner = (page: BrowserPage, state: string, text: string) =>
+    page.until(`window.banner?.dataset.state === "${state}" && banner.innerText.includes(${JSON.stringify(text)})`);
+
+  await untilBanner(ofNode, "warning", "there is no full backup");
+  writeFileSync(join(own.dataDir, "last-backup"), new Date(Date.now() - 3.5 * 86_400_000).toISOString());
+  await untilBanner(ofNode, "warning", "the full backup is overdue");
+  await untilBanner(ofNode, "warning", "The last good full backup began 3 d ago.");
+  await runOk(KISEKI, ["backup", "--data-dir", own.dataDir, "--to", tempDirectory("backup-")]);
+  for (const page of [ofNode, ofMount]) await untilBanner(page, "good", "All is well.");
+
+  await runOk("dd", ["if=/dev/urandom", `of=${path}/most`, "bs=1M", "count=16", "conv=fsync"]);
+  expect((await run("dd", ["if=/dev/urandom", `of=${path}/rest`, "bs=64K", "count=128"])).stderr).toContain("Disk quota exceeded");
+  await runOk(KISEKI, ["flush", path]);
+  await untilBanner(ofNode, "bad", "writes are refused, because the quota is full: t/climate");
+  await untilBanner(ofMount, "bad", "writes are refused, because the quota or the storage is full: climate");
+  const cells = "[...document.querySelectorAll('[aria-label=Clients] td')]";
+  const row = await ofNode.value(`Object.fromEntries(${cells}.map((cell) => [cell.dataset.name, cell.textContent]))`);
+  expect(row).toMatchObject({ label, namespaces: "climate", "written/s": expect.any(String) });
+  expect(await ofNode.value(`${cells}.every((cell) => cell.getBoundingClientRect().right <= innerWidth)`)).toBe(true);
+  expect(await ofNode.value("document.querySelector('#charts section:last-child').innerText")).toContain("this node's disk");
+
+  const host = "<img src=x>";
+  await (await connect(own.addr, identityIn(await own.credentials("t")))).call("introduce", { kind: "mount", host, namespaces: [] });
+  await ofNode.until(`${cells}.some((cell) => cell.textContent === "${host}") && document.images.length === 0`);
+
+  await admin("tenant", "limit", "t", "--namespace", "climate", "--bytes", "1G");
+  await untilBanner(ofNode, "warning", "writes were refused for lack of space in the last 10 minutes: t/climate");
+  await untilBanner(ofMount, "warning", "writes were refused for a quota in the last 10 minutes");
+  await admin("tenant", "limit", "t", "--inodes", "1");
+  await untilBanner(ofNode, "bad", "the quota is full: tenant t");
+  await untilBanner(ofMount, "bad", "the storage is full: climate");
+  expect([...ofNode.complaints, ...ofMount.complaints]).toEqual([]);
 });
 
 test("a dashboard that other machines can reach requires a token, and prompts for it", async () => {

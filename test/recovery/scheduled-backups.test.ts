@@ -86,7 +86,8 @@ test("[BACKUP-35, BACKUP-36] a cluster's backup uses its S3 settings, is repeate
   const keys = join(tempDirectory(), "keys");
   writeFileSync(keys, "[default]\naws_access_key_id = key\naws_secret_access_key = secret\n", { mode: 0o600 });
   const ports: Record<string, number> = { a: await freePort(), b: await freePort(), c: await freePort() };
-  const init = [...s3.args, "--s3-credentials", keys];
+  // With the default lease, a busy machine would add failovers of its own.
+  const init = [...s3.args, "--s3-credentials", keys, "--lease", "6s"];
   const cluster = await TestCluster.start({ init, env: NO_ROLE, serve: (name) => ["--http", String(ports[name])] });
   await fill(cluster);
   await cluster.untilHealthy();

@@ -3,14 +3,23 @@
  * computes rates. It contains no file names or keys.
  */
 
-export interface PageData extends PageCounters {
+export interface PageData extends PageCounters, PageBanner {
   readonly kind: "mount" | "node";
   /** The mountpoint, or the cluster. */
   readonly name: string;
   readonly version: string;
-  /** The current problems. An empty list means healthy. */
-  readonly problems: readonly string[];
   readonly tables: readonly PageTable[];
+}
+
+/** The top of the dashboard. All is well without problems and warnings. */
+export interface PageBanner {
+  readonly problems: readonly string[];
+  /** Nothing fails now, but these need attention. */
+  readonly warnings: readonly string[];
+  /** Sentences about the limits of this dashboard's knowledge. */
+  readonly notes?: readonly string[];
+  /** The age of the last good full backup, or null if there is none. Only a node has it. */
+  readonly backupAgeMs?: number | null;
 }
 
 /** The figures from which the charts are drawn. */
@@ -35,6 +44,8 @@ export interface PageSample {
 
 export interface PageTable {
   readonly title: string;
+  /** What the table covers. Only the node of a cluster has both kinds. */
+  readonly scope?: "this node" | "whole cluster";
   /** The text shown when there are no rows. */
   readonly empty: string;
   readonly columns: readonly PageColumn[];

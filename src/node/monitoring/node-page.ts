@@ -2,9 +2,12 @@
 
 import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
+import { UNKNOWN_SPACE } from "#node/chunks/objects/object-place.ts";
 import { clusterTables } from "#node/cluster/status/tables.ts";
-import { listNamespaces } from "./namespace-numbers.ts";
-import { diskOf, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
+import type { DiskSpace } from "#node/disk/disk-space.ts";
+import { listNamespaces, type NamespaceListing } from "./namespace-numbers.ts";
+import { nodeBanner } from "./node-banner.ts";
+import { chunkSpaceOf, diskOf, type TenantNumbers, tenantNumbers, type ViewedNode } from "./node-view.ts";
 import { serverTables, withServers } from "./server-view.ts";
 
 /** The most namespaces on the dashboard. The metrics have more. */
@@ -17,7 +20,6 @@ export function nodeCounters(node: ViewedNode): PageCounters {
   const operations = mergeOperations([...node.tenants.values()].map(({ times }) => times.snapshot()));
   const bytes = (names: readonly string[]): number => names.reduce((sum, name) => sum + (operations[name]?.bytes ?? 0), 0);
   const { counts, requests } = withServers(node.servers);
-  const disk = diskOf(node);
   return {
     // The start time must not vary, because the dashboard takes a new one for a restart.
     startedAt: Math.round(performance.timeOrigin),
@@ -25,51 +27,64 @@ export function nodeCounters(node: ViewedNode): PageCounters {
     writtenBytes: bytes(PUTS) + counts.carriedInBytes,
     latency: latencyOf([...Object.values(operations), ...Object.values(requests)]),
     cache: null,
-    space: [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
+    space: spaceOf(node),
   };
+}
+
+/** The node's own disk, and the chunk store if that is elsewhere and tells its size. */
+function spaceOf(node: ViewedNode): PageCounters["space"] {
+  const line = (name: string, { totalBytes, freeBytes }: DiskSpace) => ({ name, usedBytes: totalBytes - freeBytes, totalBytes });
+  if (node.probe === null) return [line("this node's disk", diskOf(node))];
+  const store = chunkSpaceOf(node) ?? UNKNOWN_SPACE;
+  const ofStore = store.totalBytes === UNKNOWN_SPACE.totalBytes ? [] : [line("shared chunk store", store)];
+  return [line("this node's metadata disk", node.metadataDisk()), ...ofStore];
 }
 
 export async function nodePage(node: ViewedNode): Promise<PageData> {
   const [clients] = await Promise.all([node.busiestClients.table(), node.servers.refresh(), node.grants.refresh()]);
   const tenants = tenantNumbers(node);
+  const namespaces = listNamespaces(node, NAMESPACES_MAX);
   const cluster = node.monitor.view();
+  const scoped = (scope: NonNullable<PageTable["scope"]>, tables: PageTable[]): PageTable[] =>
+    cluster === null ? tables : tables.map((table) => ({ ...table, scope }));
   return {
     kind: "node",
     name: cluster === null ? node.cluster : `${cluster.node} of ${node.cluster}`,
     version: node.version,
-    problems: problemsOf(node, cluster),
+    ...nodeBanner(node, cluster, tenants, namespaces.listed),
     ...nodeCounters(node),
     tables: [
-      ...(cluster === null ? [] : clusterTables(cluster)),
-      ...serverTables(node.servers),
-      {
-        title: cluster === null ? "Tenants" : "Tenants served here",
-        empty: cluster === null ? "No tenant has connected yet." : "This node serves no tenant now.",
-        columns: [
-          { name: "tenant", unit: "text" },
-          { name: "stored", unit: "bytes" },
-          { name: "limit", unit: "bytes" },
-          { name: "files and directories", unit: "count" },
-          { name: "namespaces", unit: "count" },
-          { name: "sessions", unit: "count" },
-        ],
-        rows: tenants.map(({ tenant, usage, limitBytes, namespaces, sessions }) => [
-          tenant,
-          usage?.bytes ?? null,
-          limitBytes,
-          usage?.inodes ?? null,
-          namespaces,
-          sessions,
-        ]),
-      },
-      namespaceTable(node),
-      clients,
+      ...scoped("whole cluster", cluster === null ? [] : clusterTables(cluster)),
+      ...scoped("this node", [...serverTables(node.servers), tenantTable(tenants, cluster === null), namespaceTable(namespaces)]),
+      ...scoped("whole cluster", [clients]),
     ],
   };
 }
 
-function namespaceTable(node: ViewedNode): PageTable {
-  const { listed, omitted } = listNamespaces(node, NAMESPACES_MAX);
+function tenantTable(tenants: readonly TenantNumbers[], isAlone: boolean): PageTable {
+  return {
+    title: "Tenants",
+    empty: isAlone ? "No tenant has connected yet." : "This node serves no tenant now.",
+    columns: [
+      { name: "tenant", unit: "text" },
+      { name: "stored", unit: "bytes" },
+      { name: "limit", unit: "bytes" },
+      { name: "files and directories", unit: "count" },
+      { name: "namespaces", unit: "count" },
+      { name: "sessions", unit: "count" },
+    ],
+    rows: tenants.map(({ tenant, usage, limitBytes, namespaces, sessions }) => [
+      tenant,
+      usage?.bytes ?? null,
+      limitBytes,
+      usage?.inodes ?? null,
+      namespaces,
+      sessions,
+    ]),
+  };
+}
+
+function namespaceTable({ listed, omitted }: NamespaceListing): PageTable {
   return {
     title: omitted === 0 ? "Namespaces" : `Namespaces: the fullest and largest ${NAMESPACES_MAX} of ${NAMESPACES_MAX + omitted}`,
     empty: "This node serves no namespace now.",
@@ -80,7 +95,7 @@ function namespaceTable(node: ViewedNode): PageTable {
       { name: "stored", unit: "bytes" },
       { name: "limit", unit: "bytes" },
       { name: "files and directories", unit: "count" },
-      { name: "limit", unit: "count" },
+      { name: "inode limit", unit: "count" },
       { name: "snapshots", unit: "count" },
       { name: "sessions", unit: "count" },
       { name: "grants", unit: "count" },

@@ -158,7 +158,7 @@ export function diskOf(node: ViewedNode): DiskSpace {
 }
 
 /** The fullest disk or store with tenants' chunks; null if there is no tenant yet, or the store is unreachable. */
-function chunkSpaceOf({ tenants, probe }: ViewedNode): DiskSpace | null {
+export function chunkSpaceOf({ tenants, probe }: ViewedNode): DiskSpace | null {
   // A hung network filesystem would block the event loop.
   if (probe !== null && probe.failure !== null) return null;
   try {

@@ -17,6 +17,7 @@ import { healthOf } from "./mount-health.ts";
 import { mountCounters, mountPage } from "./mount-page.ts";
 import { reportOf } from "./mount-report.ts";
 import { type ViewedMount, viewOf } from "./mount-view.ts";
+import { SpaceBanner } from "./space-banner.ts";
 import { userCommands } from "./user-commands.ts";
 
 export interface MountControl {
@@ -109,20 +110,26 @@ function openPage(
   address: Address,
   { httpTokenPath, httpCertificatePath }: MountConfig,
   target: ControlTarget & { readonly mount: MountView },
-  { client, watch, identity }: ViewedMount,
+  mount: ViewedMount,
   log: Logger,
 ): ControlServer {
+  const { client, watch, identity } = mount;
+  const space = new SpaceBanner(mount);
   try {
     return servePage(
       { ...address, tokenFile: httpTokenPath, certificateFile: httpCertificatePath },
       {
         // Loaded on first use: most mounts are never scraped.
         metrics: async () => (await import("#client/control/prometheus.ts")).prometheusText(target.stats(), target.mount.activity()),
-        data: () => {
+        data: async () => {
+          const { problems, warnings } = await space.read();
           const [stats, activity] = [target.stats(), target.mount.activity()];
-          return mountPage(stats, activity, healthOf(stats, activity).problems);
+          return mountPage(stats, activity, { problems: [...problems, ...healthOf(stats, activity).problems], warnings });
         },
-        counters: () => mountCounters(target.stats(), { fuse: watch.times.snapshot(), startedAt: identity.startedAt }),
+        counters: () => {
+          space.noteRefusals();
+          return mountCounters(target.stats(), { fuse: watch.times.snapshot(), startedAt: identity.startedAt });
+        },
         presentCa: () => client.renewal.tls.ca,
         onError: (error) => log.error({ err: error }, "a dashboard request failed"),
       },

@@ -1,7 +1,7 @@
 /** The data of a mount's dashboard. */
 import { type MountActivity, mountedNames } from "#client/control/mount-view.ts";
 import type { CacheStats } from "#client/control/stats.ts";
-import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
+import type { PageBanner, PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import type { OpName } from "#common/protocol/messages.ts";
 
@@ -34,14 +34,14 @@ export function mountCounters({ reads, l1, l2 }: CacheStats, activity: ChartedAc
   };
 }
 
-export function mountPage(cache: CacheStats, activity: MountActivity, problems: readonly string[]): PageData {
+export function mountPage(cache: CacheStats, activity: MountActivity, banner: PageBanner): PageData {
   const { datasets } = cache;
   const { address, version } = activity.node;
   return {
     kind: "mount",
     name: activity.mountpoint,
     version: activity.version,
-    problems,
+    ...banner,
     ...mountCounters(cache, activity),
     tables: [
       {

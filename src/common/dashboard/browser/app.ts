@@ -1,5 +1,5 @@
 /** The dashboard's script: polls /data every two seconds, and renders it. */
-import type { PageData, PageSample } from "../page-data.ts";
+import type { PageBanner, PageData, PageSample } from "../page-data.ts";
 import { Chart } from "./chart.ts";
 import { bytes, count, duration, milliseconds } from "./format.ts";
 import { tableElement } from "./table.ts";
@@ -30,9 +30,10 @@ function applyTheme(): void {
 
 function makeCharts({ kind, space }: PageData): Readonly<Record<keyof Charts, Chart>> {
   const percent = (value: number): string => `${value.toFixed(0)} %`;
+  const scope = `this ${kind}`;
   const made = {
-    throughput: new Chart({ title: "Throughput", lines: ["read", "written"], text: (value) => `${bytes(value)}/s`, inBytes: true }),
-    latency: new Chart({
+    throughput: new Chart(scope, { title: "Throughput", lines: ["read", "written"], text: (value) => `${bytes(value)}/s`, inBytes: true }),
+    latency: new Chart(scope, {
       title: kind === "mount" ? "Latency of filesystem calls" : "Latency of requests",
       lines: ["p50", "p99"],
       text: milliseconds,
@@ -40,9 +41,9 @@ function makeCharts({ kind, space }: PageData): Readonly<Record<keyof Charts, Ch
     }),
     cache:
       kind === "mount"
-        ? new Chart({ title: "Cache hit rate", lines: ["hits"], text: percent, max: 100 })
-        : new Chart({ title: "Requests", lines: ["per second"], text: count, max: 4 }),
-    space: new Chart({ title: "Space in use", lines: space.map(({ name }) => name), text: percent, max: 100 }),
+        ? new Chart(scope, { title: "Cache hit rate", lines: ["hits"], text: percent, max: 100 })
+        : new Chart(scope, { title: "Requests", lines: ["per second"], text: count, max: 4 }),
+    space: new Chart(scope, { title: "Space in use", lines: space.map(({ name }) => name), text: percent, max: 100 }),
   };
   find("charts").append(...Object.values(made).map(({ element }) => element));
   return made;
@@ -63,7 +64,7 @@ function show(data: PageData, history: readonly PageSample[], askedAtMs: number)
   document.title = `${data.name} · kiseki`;
   find("kind").textContent = data.kind;
   find("name").textContent = `${data.name} · version ${data.version} · up for ${duration(atMs - data.startedAt)}`;
-  setHealth(data.problems.length === 0 ? "good" : "bad", data.problems.length === 0 ? "All is well." : data.problems.join("; "));
+  showBanner(data);
   // Do not redraw unchanged tables: the user may be scrolling or selecting.
   const tables = JSON.stringify(data.tables);
   if (tables === shownTables) return;
@@ -77,11 +78,19 @@ function show(data: PageData, history: readonly PageSample[], askedAtMs: number)
   }
 }
 
+function showBanner({ problems, warnings, notes = [], backupAgeMs = null }: PageBanner): void {
+  const backup = backupAgeMs === null ? [] : [`The last good full backup began ${duration(backupAgeMs)} ago.`];
+  find("banner").dataset.state = problems.length > 0 ? "bad" : warnings.length > 0 ? "warning" : "good";
+  const allClear = notes.length === 0 ? "All is well." : "This node knows of no problem.";
+  setLines("health", problems.length + warnings.length === 0 ? [allClear] : problems);
+  setLines("warnings", warnings);
+  setLines("notes", [...notes, ...backup]);
+}
+
 /** Updates the text only on a change, because a screen reader announces it. */
-function setHealth(state: "good" | "bad", text: string): void {
-  const health = find("health");
-  health.dataset.state = state;
-  if (health.textContent !== text) health.textContent = text;
+function setLines(id: string, lines: readonly string[]): void {
+  const [element, text] = [find(id), lines.join("\n")];
+  if (element.textContent !== text) element.textContent = text;
 }
 
 async function fetchJson<T>(path: string): Promise<T> {
@@ -97,7 +106,7 @@ async function ask(): Promise<void> {
     show(await fetchJson<PageData>("data"), history, askedAtMs);
   } catch (error) {
     series?.gap(Date.now());
-    setHealth("bad", `No response: the process has exited or the network is down. (${(error as Error).message})`);
+    showBanner({ problems: [`No response: the process has exited or the network is down. (${(error as Error).message})`], warnings: [] });
   }
   setTimeout(() => void ask(), ASK_EVERY_MS);
 }

@@ -1,5 +1,6 @@
 /** One chart: themed, as wide as its container, and usable by keyboard. */
 import uPlot from "uplot";
+import { heading } from "./elements.ts";
 import type { Series } from "./time-series.ts";
 
 const HEIGHT_PX = 190;
@@ -64,15 +65,13 @@ export class Chart {
   #plot: uPlot | null = null;
   #series: Series = [];
 
-  constructor(options: ChartOptions) {
+  constructor(scope: string, options: ChartOptions) {
     this.#options = options;
-    const title = document.createElement("h2");
-    title.textContent = options.title;
     this.#place.tabIndex = 0;
     this.#place.setAttribute("role", "group");
     this.#place.setAttribute("aria-label", `${options.title}: chart`);
     this.#place.addEventListener("keydown", (event) => this.#onKey(event));
-    this.element.append(title, this.#place);
+    this.element.append(heading(options.title, scope), this.#place);
     new ResizeObserver(() => this.#plot?.setSize({ width: this.#place.clientWidth, height: HEIGHT_PX })).observe(this.element);
   }
 

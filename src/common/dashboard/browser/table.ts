@@ -1,9 +1,8 @@
 /** A dashboard table. Cells are set as text, because clients control their content. */
 import type { PageColumn, PageTable } from "../page-data.ts";
+import { NEARLY_FULL } from "../thresholds.ts";
+import { heading, make } from "./elements.ts";
 import { bytes, count, duration } from "./format.ts";
-
-/** The used fraction that counts as nearly full, as in the alerts of contrib/prometheus. */
-const NEARLY_FULL = 0.9;
 
 function text(value: string | number | null, unit: PageColumn["unit"]): string {
   if (value === null) return "–";
@@ -14,16 +13,9 @@ function text(value: string | number | null, unit: PageColumn["unit"]): string {
   return unit === "ago" ? `${duration(value)} ago` : count(value);
 }
 
-function make<K extends keyof HTMLElementTagNameMap>(tag: K, content = "", className = ""): HTMLElementTagNameMap[K] {
-  const element = document.createElement(tag);
-  element.textContent = content;
-  if (className !== "") element.className = className;
-  return element;
-}
-
-export function tableElement({ title, empty, columns, rows }: PageTable): HTMLElement {
+export function tableElement({ title, scope, empty, columns, rows }: PageTable): HTMLElement {
   const section = make("section");
-  section.append(make("h2", title));
+  section.append(heading(title, scope));
   if (rows.length === 0) {
     section.append(make("p", empty, "empty"));
     return section;
@@ -42,6 +34,8 @@ export function tableElement({ title, empty, columns, rows }: PageTable): HTMLEl
     for (const [i, column] of columns.entries()) {
       const value = row[i] ?? null;
       const cell = make("td", text(value, column.unit), classOf(column));
+      // A phone shows the name beside each cell.
+      cell.dataset.name = column.name;
       cell.classList.toggle("bad", column.unit === "fill" && Number(value) > NEARLY_FULL);
       line.append(cell);
     }

@@ -8,6 +8,7 @@ const start: PageData = {
   version: "1",
   startedAt: 1,
   problems: [],
+  warnings: [],
   readBytes: 100,
   writtenBytes: 0,
   latency: [0, 0, 0],

@@ -1,5 +1,6 @@
 /** The dashboard's table of the cluster's busiest clients. All viewers share its samples, which are taken only while someone looks. */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { nameList } from "#common/dashboard/name-list.ts";
 import type { PageTable } from "#common/dashboard/page-data.ts";
 import { printable } from "#common/process/printable.ts";
 import { type ClientSample, type ClientSource, type RatedClient, rankClients, sampleClients } from "#common/protocol/model/client-loads.ts";
@@ -47,6 +48,7 @@ function tableOf(ranked: readonly RatedClient[], gaps: readonly string[]): PageT
       { name: "label", unit: "text" },
       { name: "host", unit: "text" },
       { name: "tenant", unit: "text" },
+      { name: "namespaces", unit: "text" },
       { name: "kind", unit: "text" },
       { name: "state", unit: "text" },
       { name: "requests/s", unit: "count" },
@@ -60,6 +62,7 @@ function tableOf(ranked: readonly RatedClient[], gaps: readonly string[]): PageT
         printable(label) || null,
         printable(info.host),
         info.tenant,
+        printable(nameList(info.namespaces)) || "all",
         info.kind,
         info.connections > 0 ? "connected" : "gone",
         rates?.requestsPerSecond ?? null,
