@@ -13,6 +13,7 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { s3Error } from "../support/stores/memory-bucket.ts";
 import { NO_RESPONSE, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
+import { tlsFront } from "../support/stores/tls-front.ts";
 
 afterAll(cleanUp);
 Object.assign(process.env, SCRIPTED_KEYS);
@@ -85,6 +86,17 @@ test("[CLUSTER-21] cluster init warns of a dead endpoint and of a store that it 
   s3.rule = () => s3Error(404, "NoSuchBucket");
   expect((await onS3(s3)).warnings).toEqual([expect.stringContaining("there is no such bucket")]);
   expect((await late).warnings).toEqual([expect.stringContaining("can't be reached from this machine (no response within")]);
+});
+
+test("[CLUSTER-21] cluster init writes no file for a bucket with an untrusted certificate, so the corrected command works", async () => {
+  using s3 = new ScriptedS3();
+  const { url, caFile } = await tlsFront(s3.endpoint, "127.0.0.1");
+  const file = join(tempDirectory("cluster-"), "cluster.json");
+  const args = ["cluster", "init", ...etcd.options, "--chunks", "s3://bucket/site", "--s3-endpoint", url, "--out", file];
+  expect(await kiseki(args)).toMatchObject({ status: 3, stderr: expect.stringMatching(/^.* is not trusted .*NODE_EXTRA_CA_CERTS.*\n$/) });
+  const trusting = { env: { NODE_EXTRA_CA_CERTS: caFile } };
+  expect(await kiseki(args, trusting)).toMatchObject({ status: 0, stderr: expect.not.stringContaining("warning") });
+  expect(await kiseki(args, trusting)).toMatchObject(refused("delete it if no node has started with it"));
 });
 
 test("[CLUSTER-22] after failed first starts, a data directory accepts a corrected or a new cluster file, and another id", async () => {

@@ -1,14 +1,16 @@
 /**
- * Tries the chunk store of a new cluster file, and writes nothing to it. A failure is only a warning, because the nodes may have a mount, a
- * route or credentials that this machine lacks.
+ * Tries the chunk store of a new cluster file, and writes nothing to it. Most failures are only warnings, because the nodes may have a mount,
+ * a route or credentials that this machine lacks. An untrusted certificate is an error: the nodes need the same remedy as this command.
  */
 import { stat } from "node:fs/promises";
 import { withTimeout } from "#common/async/timeout.ts";
 import { codeOf } from "#common/code-of.ts";
 import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { ownerOf } from "#node/chunks/objects/owner-mark.ts";
 import { openPlace } from "#node/chunks/open-place.ts";
 import { S3Credentials } from "#node/chunks/s3/s3-credentials.ts";
+import { UntrustedStore } from "#node/chunks/s3/s3-http.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 
 /** A store's client retries for much longer than a user waits for a warning. */
@@ -37,11 +39,12 @@ async function checkObjectStore({ chunks, access = {}, cluster }: ClusterFile): 
     if (owner === null || owner === cluster) return [];
     return [`the chunk store ${chunks} belongs to another cluster (${owner}), so nodes will refuse it; use another prefix or namespace`];
   } catch (error) {
+    if (error instanceof UntrustedStore) throw new CommandError(ExitStatus.unreachable, error.message, { cause: error });
     return unreachable(chunks, messageOf(error));
   }
 }
 
-/** Returns the warnings. Never rejects. */
+/** Returns the warnings. @throws CommandError */
 export function checkStore(file: ClusterFile): Promise<string[]> {
   const { chunks } = file;
   return withTimeout(chunks.startsWith("/") ? checkDirectory(chunks) : checkObjectStore(file), RESPONSE_TIMEOUT_MS, () =>

@@ -92,10 +92,9 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   try {
     await writeOut(options.out, `${JSON.stringify(file, null, 2)}\n`);
   } catch (error) {
-    const exists = codeOf(error) === "EEXIST";
-    throw exists
-      ? new CommandError(ExitStatus.failure, `${options.out}: already exists, and a cluster file is never overwritten; give another --out`)
-      : error;
+    if (codeOf(error) !== "EEXIST") throw error;
+    const remedy = "delete it if no node has started with it, or give another --out";
+    throw new CommandError(ExitStatus.failure, `${options.out}: already exists, and a cluster file is never overwritten; ${remedy}`);
   }
   for (const warning of warnings) process.stderr.write(`kiseki: warning: ${warning}\n`);
   if (notice !== null) process.stderr.write(`kiseki: note: ${notice}\n`);
