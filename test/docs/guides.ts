@@ -120,8 +120,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     },
     commands: {
       "setfacl -R": { check: "! runuser -u alice ls /mnt/data && ! getfacl -R /mnt/data | grep alice" },
-      "--label alice": isRevoked("alice.json"),
-      "'alice@*'": isRevoked("alice@cn01:job-17.json"),
+      "--user alice": { check: `${isRevoked("alice.json").check} && ${isRevoked("alice@cn01:job-17.json").check}` },
       "--out acme-2.json": isRevoked("acme.json"),
       "--rewrite": hasLabels("/mnt/data/train"),
       "log-reads.py": { until: "wc /mnt/data/train/labels.csv && grep 'read ./mnt/data/train/labels.csv' /run/screen" },

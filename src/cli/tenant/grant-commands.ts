@@ -1,5 +1,5 @@
 /** Declares `kiseki tenant issuer`, `grant`, `grants` and `revoke`. */
-import type { Command } from "commander";
+import { type Command, Option } from "commander";
 import type { Effect } from "../shared/connect/choose-node.ts";
 import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
@@ -9,9 +9,11 @@ import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, Tena
 const CA = "pki directory in a node's data directory; with --data-addr, a copy of it. An issuer's --credentials need none";
 
 /** If the last value counted, as for other options, the first label's grants would stay valid. */
-function onlyLabel(text: string, before: string | undefined): string {
-  if (before !== undefined && before !== text) throw new UsageError("--label takes one value; run the command once for each label");
-  return text;
+function onlyOne(what: "label" | "user"): (text: string, before: string | undefined) => string {
+  return (text, before) => {
+    if (before !== undefined && before !== text) throw new UsageError(`--${what} takes one value; run the command once for each ${what}`);
+    return text;
+  };
 }
 
 export function registerGrants(tenant: Command): void {
@@ -67,7 +69,12 @@ export function registerGrants(tenant: Command): void {
   declare("revoke", "changes")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
-    .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'", onlyLabel)
+    .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'", onlyOne("label"))
+    .addOption(
+      new Option("--user <name>", "revoke a user's grants: those with the label NAME or NAME@...")
+        .argParser(onlyOne("user"))
+        .conflicts("label"),
+    )
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .option("--keep-grants", "with the --serial of an issuer: leave its grants valid")

@@ -51,7 +51,7 @@ export function lifetimeMsOf(text: string): number {
 }
 
 /** @throws CommandError */
-export function checkLabel(label: string | undefined): void {
+export function checkLabel(label: string | undefined, option = "--label"): void {
   if (label === undefined || LABEL_PATTERN.test(label)) return;
-  throw usageError(`--label ${label}: use 1 to 128 letters, digits and any of . _ : @ = + -`);
+  throw usageError(`${option} ${label}: use 1 to 128 letters, digits and any of . _ : @ = + -`);
 }

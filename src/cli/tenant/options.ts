@@ -48,6 +48,7 @@ export interface TenantRevokeOptions extends Partial<NodeOptions> {
   readonly ca?: string;
   readonly serial?: string[];
   readonly label?: string;
+  readonly user?: string;
   readonly all?: boolean;
   readonly force?: boolean;
   readonly keepGrants?: boolean;
