@@ -5,7 +5,6 @@ import { KISEKI } from "#test/support/harness.ts";
 import { chartOf } from "./harness/chart.ts";
 import { headlineOf } from "./harness/headline.ts";
 import { describeMachine } from "./harness/machine.ts";
-import { progressOf } from "./harness/progress.ts";
 import { summaryOf, tableOf, withSections } from "./harness/report.ts";
 import { type Measured, speedsOf } from "./harness/results.ts";
 import { versionOf } from "./harness/version.ts";
@@ -31,11 +30,9 @@ export async function publish(result: Measured): Promise<void> {
   const { version, commit } = await versionOf(KISEKI);
   const summary = result.peers.length > 0 ? [summaryOf(speedsOf(result))] : [];
   const origin = `Measured on ${new Date().toISOString().slice(0, 10)}, with kiseki ${version} (commit ${commit}).`;
-  const isCompared = result.rows.some(({ against }) => Object.keys(against).length > 0);
   rewrite(PAGE, {
     run: `It ran on ${await describeMachine()}.`,
     [result.name]: [tableOf(result), ...summary, origin].join("\n\n"),
-    ...(isCompared ? { against: progressOf(Object.values(tables)) } : {}),
   });
 
   if (result.name !== TRAINING.name && result.name !== WORKLOADS.name) return;
