@@ -83,12 +83,13 @@ test("[QUOTA-6] a trash that is not counted in time is unknown", async () => {
 });
 
 test("status names a mounted snapshot, for the tenant's credentials and for a grant", async () => {
-  const withGrant = async (namespace: string, scope: string): Promise<TestMount> => {
+  const withGrant = async (namespace: string, scope: string, ...args: string[]): Promise<TestMount> => {
     const grant = await grantFor("--namespace", scope);
-    return await TestMount.mount({ addr: node.addr, credentials: async () => grant }, { namespace });
+    return await TestMount.mount({ addr: node.addr, credentials: async () => grant }, { namespace, args });
   };
   const cases: [() => Promise<TestMount>, string, string[]][] = [
     [() => TestMount.mount(node, { namespace: "project", args: ["-o", "snapshot=january"] }), "namespace project@january", ["project"]],
+    [() => withGrant("project", "project", "-o", "snapshot=january"), "namespace project@january", ["project"]],
     [() => withGrant("project,free", "project@january,free"), "namespaces project@january, free", ["project", "free"]],
   ];
   for (const [open, line, namespaces] of cases) {

@@ -77,9 +77,9 @@ function activityOf({ identity, snapshot, client, filesystem, writer, volumes, w
     inodes += namespace.inodeCount;
     for (const { isLeased } of namespace.inodes) if (isLeased) leases++;
   }
-  // A grant knows a snapshot's namespace by the snapshot's address, and the tenant's own credentials by its original name.
   const granted = client.keys.grant?.namespaces;
-  const nameOf = (address: string): string => client.names.nameOf(granted === undefined ? namespaceOf(address) : address);
+  // A grant of one snapshot knows its namespace by the snapshot's address, and all other credentials by its original name.
+  const nameOf = (address: string): string => client.names.nameOf(client.names.isListable(address) ? address : namespaceOf(address));
   const snapshots: Record<string, string> = {};
   for (const { name, isSnapshot } of volumes.values()) {
     const shown = isSnapshot ? (snapshot ?? granted?.find(({ ns }) => ns === namespaceOf(name))?.snapshot?.name) : undefined;
