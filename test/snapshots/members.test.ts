@@ -109,6 +109,7 @@ test("[SNAP-14] a modified client neither deletes nor replaces the administrator
     [() => member.call("snapshotHold", { ns, id: held.id, tag: "paper", isHeld: false }), "not_authorized"],
     [() => member.call("snapshotDelete", { ns, id: held.id }), "bad_request"],
     [() => admin.call("snapshotCreate", { ns, name: "paper", token: 1 }), "exists"],
+    [() => createSnapshot(admin, ns, "paper", true), "exists"],
   ] as const)
     expect(await outcomeOf(request()), String(request)).toBe(outcome);
   expect(await kiseki(argumentsOf(alice.file, ns, "delete base --force"))).toMatchObject(refusal(4, "base is the administrator's"));
