@@ -18,7 +18,7 @@ let admin: NodeClient;
 let alice: IssuedGrant;
 let member: NodeClient;
 
-const WRITABLE = ["versions", "guarded", "series", "full", "many"];
+const WRITABLE = ["versions", "guarded", "series", "pinned", "full", "many"];
 const as = (file: string): string[] => ["--data-addr", node.addr, "--credentials", file];
 const argumentsOf = (file: string, ns: string, line: string): string[] => ["snapshot", ...line.split(" "), "--namespace", ns, ...as(file)];
 const command = (file: string, ns: string, line: string): Promise<string> => runOk(KISEKI, argumentsOf(file, ns, line));
@@ -133,6 +133,20 @@ test("[SNAP-15] each side's --keep counts only its own snapshots, and the admini
   const longest = "2027-01-01T000000Z".padStart(128, "d");
   for (const client of [member, admin]) await createSnapshot(client, ns, longest);
   expect((await listed(ns)).slice(-2)).toEqual([expect.stringMatching(/^grant-\S{122} alice$/), longest]);
+});
+
+test("[SNAP-15] a job's grant still mounts a member's snapshot whose name the administrator has taken", async () => {
+  const namespace = "pinned";
+  await using live = await TestMount.mount({ addr: node.addr, credentials: async () => alice.file }, { namespace });
+  await sh(live, "echo one > data");
+  await snapshot("create", live, "v1");
+  const job = await issueGrantFile(node, own, "--namespace", "pinned@v1");
+  await sh(live, "echo two > data");
+  await live.unmount();
+  await command(own, namespace, "create v1 --keep 1");
+  await using pinned = await TestMount.mount({ addr: node.addr, credentials: async () => job.file }, { namespace });
+  expect(await sh(pinned, "cat data")).toBe("one\n");
+  await pinned.unmount();
 });
 
 test("[SNAP-13, SNAP-15] a member's snapshot counts towards the quota, and a full one stops all but the administrator's --keep", async () => {

@@ -192,9 +192,7 @@ async function findNamespaces(
 ): Promise<Client["namespaces"]> {
   if (namespaces === "all") return "all";
   const found = namespaces.map((name) => names.find(name));
-  return snapshot === null
-    ? found
-    : await Promise.all(found.map((ns) => findSnapshot(node, namespaceOf(ns), snapshot, pool?.path ?? null)));
+  return snapshot === null ? found : await Promise.all(found.map((ns) => findSnapshot(node, ns, snapshot, pool?.path ?? null)));
 }
 
 /** The current names of the inherited namespaces, according to the node. @throws TransportError, NodeError */
