@@ -1,7 +1,7 @@
 """The driver of mixed-operations.ts: every way to use a file, through descriptors that stay open on one or two mounts.
 
 Each operation also runs on a local file, and the results must be equal. No operation calls fstat unless that is its purpose, because that
-would repair the kernel's size of the file. The one allowance for content is DIFF-1: see File.unsynced.
+would repair the kernel's size of the file.
 """
 
 import contextlib
@@ -28,7 +28,7 @@ MAPPED_BYTES = 256 * KIB
 SPARE_BYTES, REFUSED_BYTES = 768 * KIB, MIB
 # The space that the other mount keeps meanwhile.
 SHARE_BYTES = 32 * MIB
-KEEP_SIZE, PUNCH_HOLE = 1, 2
+KEEP_SIZE = 1
 # A call this slow was in a deadlock, which a mount's probe would end after 15 s.
 FROZEN_S = 14.5
 libc.mmap.restype = ctypes.c_ssize_t
@@ -63,12 +63,10 @@ ENGINES = {"sync": through_syscall, "aio": through_aio, "uring": through_uring}
 class File:
     name: str
     local: int
-    # By mount: the bytes that it has stored through a mapping and not synced. The other mount may or may not see them (DIFF-1).
-    unsynced: list[set[int]] = field(default_factory=lambda: [set(), set()])
-    # The bytes that the other mount has changed or copied meanwhile, so that either value can remain.
-    undecided: set[int] = field(default_factory=set)
     # The mounts that may write dirty pages back, which sets mtime.
     dirty_mounts: set[int] = field(default_factory=set)
+    # The mounts that have opened the file for writing.
+    writing_mounts: set[int] = field(default_factory=set)
     # By mount: the size up to which an application there knows the file to exist, and so may touch its mapping.
     known_size: list[int] = field(default_factory=lambda: [0, 0])
     # The mtime that utime has set, while no change has followed.
@@ -78,12 +76,7 @@ class File:
     def size(self) -> int:
         return os.fstat(self.local).st_size
 
-    def hidden_from(self, mount: int) -> set[int]:
-        return self.unsynced[1 - mount] | self.undecided
-
-    def note_change(self, mount: int, changed: range) -> None:
-        self.undecided = {at for at in self.undecided if at not in changed} | {at for at in self.unsynced[1 - mount] if at in changed}
-        self.unsynced[mount] = {at for at in self.unsynced[mount] if at not in changed}
+    def note_change(self) -> None:
         self.known_size = [min(known, self.size) for known in self.known_size]
         self.set_mtime = None
 
@@ -92,9 +85,8 @@ class File:
         require_equal(f"{len(found)} bytes", f"{len(expected)} bytes")
         if found == expected:
             return
-        hidden = self.hidden_from(mount)
         for at, (one, other) in enumerate(zip(found, expected, strict=True), offset):
-            if one != other and at not in hidden:
+            if one != other:
                 raise Difference(f"{one} at {at} of {self.name} on mount {mount}", other)
 
 
@@ -105,6 +97,8 @@ class Handle:
     flags: int
     fd: int
     local: int
+    # Whether its mount may have had the file open with O_RDWR at its open, so that it may bypass the page cache (MAP-3).
+    is_beside_mappable: bool
     # The address of its shared mapping.
     mapping: int | None = None
 
@@ -162,9 +156,12 @@ class Sequence:
             self.files[name] = File(name, os.open(path, os.O_RDWR | os.O_CREAT, 0o644))
         file = self.files[name]
         fd = os.open(f"{self.roots[mount]}/{name}", flags | os.O_CREAT, 0o644)
-        self.handles[via, slot] = Handle(file, mount, flags, fd, os.open(path, flags & ~os.O_DIRECT))
+        if flags & os.O_ACCMODE != os.O_RDONLY:
+            file.writing_mounts.add(mount)
+        is_beside_mappable = len(self.roots) > 1 and mount in file.writing_mounts and not flags & os.O_DIRECT
+        self.handles[via, slot] = Handle(file, mount, flags, fd, os.open(path, flags & ~os.O_DIRECT), is_beside_mappable)
         if flags & os.O_TRUNC:
-            file.note_change(mount, range(MAPPED_BYTES))
+            file.note_change()
         file.known_size[mount] = file.size
 
     def close(self, handle: Handle) -> None:
@@ -200,7 +197,7 @@ class Sequence:
 
     def note_write(self, handle: Handle, start: int, count: int) -> None:
         file = handle.file
-        file.note_change(handle.mount, range(start, start + count))
+        file.note_change()
         if not handle.appends or start == file.known_size[handle.mount]:
             file.known_size[handle.mount] = max(file.known_size[handle.mount], start + count)
 
@@ -246,11 +243,13 @@ class Sequence:
             return
         if (handle.appends or not MixedDriver.mounts[handle.mount]["hasProbe"]) and engine != "sync":
             handle.ask_size_if_unknown(offset + length)
+        elif handle.is_beside_mappable and engine != "sync":
+            handle.ask_size_if_unknown(offset + 1)
         with mmap.mmap(-1, length) as memory:
             handle.file.require_content(handle.mount, memory[: ENGINES[engine](False, handle.fd, memory, offset)], offset, length)
 
     def transfer(self, source: Handle, offset: int, length: int, move: Callable[[int, int], int]) -> int:
-        source.ask_size_if_unknown(offset + length)
+        source.ask_size_if_unknown(offset + 1)
         done = 0
         while done < length and (moved := move(done, length - done)):
             done += moved
@@ -269,21 +268,18 @@ class Sequence:
             return
         count = self.transfer(source, start, length, lambda done, rest: os.copy_file_range(source.fd, target.fd, rest, start + done, to + done))
         require_equal(count, os.pwrite(target.local, os.pread(source.local, length, start), to))
-        unknown = {at - start + to for at in source.file.hidden_from(source.mount) if start <= at < start + count}
         if count > 0:
             self.note_write(target, to, count)
-        target.file.undecided |= unknown
 
     def op_store(self, handle: Handle, offset: int, length: int, seed: int) -> None:
         """A seed of 0 stores zeros."""
         if not (handle.reads and handle.writes):
             return
         file, (address, count) = handle.file, handle.mapped(offset, length)
-        data, stored = pattern(seed, count) if seed else bytes(count), range(offset, offset + count)
+        data = pattern(seed, count) if seed else bytes(count)
         ctypes.memmove(address, data, count)
         os.pwrite(file.local, data, offset)
-        file.note_change(handle.mount, stored)
-        file.unsynced[handle.mount].update(stored)
+        file.note_change()
         file.dirty_mounts.add(handle.mount)
 
     def op_load(self, handle: Handle, offset: int, length: int) -> None:
@@ -296,21 +292,20 @@ class Sequence:
 
     def op_fsync(self, handle: Handle) -> None:
         os.fsync(handle.fd)
-        handle.file.unsynced[handle.mount].clear()
         handle.file.dirty_mounts.discard(handle.mount)
 
     def op_truncate(self, handle: Handle, size: int) -> None:
         if handle.writes:
             for fd in handle.fd, handle.local:
                 os.ftruncate(fd, size)
-            handle.file.note_change(handle.mount, range(size, MAPPED_BYTES))
+            handle.file.note_change()
             handle.file.known_size[handle.mount] = size
 
     def op_fallocate(self, handle: Handle, mode: int, offset: int, length: int) -> None:
         if handle.writes:
             for fd in handle.fd, handle.local:
                 check(libc.fallocate(fd, mode, offset, length))
-            handle.file.note_change(handle.mount, range(offset, offset + length if mode & PUNCH_HOLE else offset))
+            handle.file.note_change()
 
     def op_chmod(self, handle: Handle, mode: int) -> None:
         for fd in handle.fd, handle.local:

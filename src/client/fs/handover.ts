@@ -3,8 +3,10 @@
  * and the new process fetches it under its own session.
  */
 import { forEachConcurrently } from "#common/async/concurrently.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Counters } from "#common/protocol/messages.ts";
 import type { Inode } from "./inodes/inode.ts";
+import type { NamespaceCache } from "./inodes/namespace.ts";
 import type { HandedLosses, Losses } from "./journal/losses.ts";
 import { describeHandle, type OpenHandle, type OpenHandles } from "./open-handles.ts";
 import type { NotedHandle } from "./posix/crash-notes.ts";
@@ -112,6 +114,12 @@ export class FileHandover {
     );
     await Promise.all(orphans.map(({ tree, inode }) => tree.adoptOrphan(inode, sessionId)));
   }
+}
+
+/** Tells the namespace which of its files may have mapped pages from the previous process. A kernel must be attached later. @throws FsError */
+export function inheritPages(namespace: NamespaceCache, handles: readonly NotedHandle[]): MaybePromise<void> {
+  const own = handles.filter(({ ino, isWritable }) => isWritable && namespace.mountIno(namespace.numberOf(ino)) === ino);
+  return namespace.order.inherit(own.map(({ ino }) => namespace.numberOf(ino)));
 }
 
 /** The file was opened just after its deletion and exists only in this process's memory, so it cannot be handed over. */

@@ -5,7 +5,8 @@ import { cleanUp } from "../../support/harness.ts";
 import { FAULTS } from "./faults.ts";
 import { SETTINGS, Site } from "./site.ts";
 
-const JOBS = 16;
+const JOBS = 20;
+const MIXES = ["all", "records", "log", "grid", "mapped"] as const;
 
 afterEach(cleanUp);
 console.log(howToRepeat("--long history.long"));
@@ -19,7 +20,7 @@ const jobs = SETTINGS.flatMap((setting) => {
   const chance = new Chance(setting.seed);
   return Array.from({ length: JOBS }, (_, index) => ({
     ...setting,
-    mix: (["all", "records", "log", "grid"] as const)[index % 4],
+    mix: MIXES[index % MIXES.length],
     ...chance.pick([
       { roundTripMs: 0, calls: 400 },
       { roundTripMs: 4, calls: 100 },

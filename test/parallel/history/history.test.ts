@@ -37,6 +37,21 @@ test.each(SETTINGS)(
   },
 );
 
+test.each(SETTINGS)(
+  "[MAP-1, MAP-2] stores and loads share that order, also across restarts, kills and live upgrades: %j",
+  async (setting) => {
+    const site = await Site.start(setting, 3);
+    expect(await site.violations({ mix: "mapped", calls: CALLS })).toEqual([]);
+    expect(await site.violations({ mix: "mapped", calls: 1, roundTripMs: site.chance.pick([0, 2, 4]), faults: FAULTS })).toEqual([]);
+  },
+);
+
+test.each(SETTINGS)("[MAP-2] no store is lost in a pause that outlasts a lease, or in a failover: %j", async (setting) => {
+  const site = await Site.startOnCluster(setting, 3);
+  expect(await site.violations({ mix: "slots", calls: 1, ranksPerMount: 2, faults: ["mount-pause"] })).toEqual([]);
+  expect(await site.violations({ mix: "mapped", calls: 1, ranksPerMount: 2, faults: ["node-failover"] })).toEqual([]);
+});
+
 test.each(SETTINGS)("[SHARE-11] the same checks find violations on mounts with close-to-open consistency: %j", async (setting) => {
   allowWarnings("a mount with close-to-open consistency shares a file");
   const site = await Site.start(setting, 2, ["-o", "consistency=cto"]);

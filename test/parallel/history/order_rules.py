@@ -25,6 +25,8 @@ class Call:
     began: float = 0
     returned: float = 0
     data: bytes = field(default=b"", repr=False)
+    # Of a read: the mounts that were cut off during it, so that it may miss their writes.
+    absent: tuple[int, ...] = ()
 
     @property
     def stop(self) -> int:
@@ -50,10 +52,10 @@ class History:
     def __init__(self, calls: list[Call]) -> None:
         """The file starts empty. One call must read all of it after the last change."""
         calls = sorted(calls, key=lambda call: call.began)
-        self.writes = {call.number: call for call in calls if call.name in ("pwrite", "append")}
+        self.writes = {call.number: call for call in calls if call.name in ("pwrite", "append", "store")}
         self.truncates = [Call(0, 0, "create", 0, 0, -1, -1), *(call for call in calls if call.name == "ftruncate")]
         self.sizes = [call for call in calls if call.name in ("fstat", "lseek")]
-        self.reads = [(call, list(call.pieces())) for call in calls if call.name in ("pread", "sendfile", "copy_file_range")]
+        self.reads = [(call, list(call.pieces())) for call in calls if call.name in ("pread", "sendfile", "copy_file_range", "load")]
         for _, pieces in self.reads:
             for _, _, number, origin in pieces:
                 if number in self.writes and self.writes[number].offset is None:
@@ -108,6 +110,7 @@ class History:
 
     def check_piece(self, read: Call, start: int, stop: int, number: int, origin: int) -> Iterator[str]:
         earlier = [write for write in self.placed if write.offset < stop and write.returned < read.began and start < write.stop]
+        earlier = [write for write in earlier if write.mount not in read.absent]
         source = self.writes.get(number)
         if (number, origin) == (0, 0):
             missed = [write for write in earlier if self.kept(write, read) > max(start, write.offset)]

@@ -2,6 +2,7 @@
 import { join } from "node:path";
 import { Chance, seedsOf } from "../../random/settings.ts";
 import type { Account } from "../../support/account.ts";
+import { TestCluster } from "../../support/cluster/test-cluster.ts";
 import { Dialog, TestNode } from "../../support/harness.ts";
 import { type JobMount, JobMounts, MOUNT_KINDS, type MountKind } from "../../support/mount/kinds.ts";
 import { DelayRelay } from "../../support/node/delay-relay.ts";
@@ -9,7 +10,7 @@ import { type Fault, strike, untilRecovered } from "./faults.ts";
 
 interface Job {
   /** One of MIXES in ranks.py. */
-  readonly mix: "records" | "grid" | "queue" | "log" | "all";
+  readonly mix: "records" | "grid" | "queue" | "log" | "all" | "mapped" | "slots";
   /** Of each process. They continue until the faults are over. */
   readonly calls: number;
   readonly ranksPerMount?: number;
@@ -29,11 +30,11 @@ export class Site {
   readonly chance: Chance;
   readonly #account: Account;
   readonly #node: TestNode;
-  readonly #relay: DelayRelay;
+  readonly #relay: DelayRelay | null;
   readonly #mounts: JobMount[] = [];
   #jobs = 0;
 
-  private constructor(node: TestNode, relay: DelayRelay, account: Account, seed: number) {
+  private constructor(node: TestNode, relay: DelayRelay | null, account: Account, seed: number) {
     this.chance = new Chance(seed);
     this.#account = account;
     this.#node = node;
@@ -49,6 +50,19 @@ export class Site {
     return site;
   }
 
+  /** A site without a slow network, whose node is the tenant's owner in a cluster. */
+  static async startOnCluster({ kind, seed }: Setting, mounts: number): Promise<Site> {
+    const cluster = await TestCluster.start({ names: ["a", "b"] });
+    const job = await JobMounts.prepare(kind, cluster.node("a"));
+    const first = await job.mount(cluster.addr);
+    await cluster.untilHealthy();
+    await cluster.pinTenants();
+    const site = new Site(cluster.node(await cluster.owner()), null, job.account, seed);
+    site.#mounts.push(first);
+    while (site.#mounts.length < mounts) site.#mounts.push(await job.mount(cluster.addr));
+    return site;
+  }
+
   /** Runs a job on a new file. Resolves to the first violations of POSIX order, and the node's lines about mounts that it has cut off. */
   async violations({ mix, calls, ranksPerMount = 4, roundTripMs = 0, faults = [] }: Job): Promise<string[]> {
     const name = `${mix}-${++this.#jobs}`;
@@ -61,11 +75,11 @@ export class Site {
       ranks.say(line);
       return (await ranks.line()) ?? Promise.reject(new Error(await ranks.end()));
     };
-    this.#relay.roundTripMs = roundTripMs;
+    if (this.#relay !== null) this.#relay.roundTripMs = roundTripMs;
     for (const fault of faults) {
       const victims = fault.startsWith("node") ? this.#mounts : [this.chance.pick(this.#mounts)];
       await ask("progress");
-      await ask(`disturb ${victims.map((mount) => this.#mounts.indexOf(mount)).join(" ")}`);
+      await ask(`${fault === "mount-pause" ? "cut-off" : "disturb"} ${victims.map((mount) => this.#mounts.indexOf(mount)).join(" ")}`);
       await strike(fault, this.#node, victims[0]);
       await untilRecovered(this.#account, victims);
       for (const line of ["progress", "recovered", "progress"]) await ask(line);

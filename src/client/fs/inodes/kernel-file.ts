@@ -39,7 +39,7 @@ export class KernelFile implements KernelView {
   /** Call it before the handle's unpin(). */
   removeHandle(kind: HandleKind): void {
     this.openers.countHandle(kind, -1);
-    if (!this.openers.isMappable) this.pages.forgetStale();
+    if (!this.openers.isMappable) this.pages.forgetMappings();
   }
 
   /** Records that the inode was fetched with a lease, so no other mount buffers a write. */

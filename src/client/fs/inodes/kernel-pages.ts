@@ -2,6 +2,7 @@
 import type { PagesView } from "../posix/kernel-view.ts";
 import { distance, regionSpans } from "../posix/offsets.ts";
 import type { ByteSpan } from "../posix/size-bounds.ts";
+import { ExposedPages } from "./exposed-pages.ts";
 import type { CachedFile } from "./kernel-attributes.ts";
 import type { Openers } from "./openers.ts";
 import { StalePages, setBase } from "./page-bases.ts";
@@ -18,6 +19,7 @@ export class KernelPages implements PagesView {
   #areUnleased = false;
   #stale: StalePages | null = null;
   #hasDroppedBase = false;
+  #exposed: ExposedPages | null = null;
 
   constructor(file: CachedFile, openers: Openers) {
     this.#file = file;
@@ -72,6 +74,27 @@ export class KernelPages implements PagesView {
   /** Whether dirty pages may be the file's only data. It must then show a block, because tar -S does not read a file without any. */
   get mayBeOnlyData(): boolean {
     return this.mayHaveFilledHoles && this.#file.stored.allocated === 0 && this.#file.size > 0;
+  }
+
+  /** The pages that a mapping could change, or null if there have been none. Only POSIX order tracks them. */
+  get exposed(): ExposedPages | null {
+    return this.#exposed;
+  }
+
+  get mayBeMapped(): boolean {
+    return this.#exposed?.isEmpty === false;
+  }
+
+  /** Returns `exposed`, and creates it if needed. */
+  trackExposed(): ExposedPages {
+    this.#exposed ??= new ExposedPages();
+    return this.#exposed;
+  }
+
+  /** Records that no mapping is left. The kernel has written their pages back. */
+  forgetMappings(): void {
+    this.#exposed = null;
+    this.forgetStale();
   }
 
   // ---- the bases of mapped pages (page-bases.ts) ----

@@ -52,7 +52,7 @@ export class WriteBehindHooks implements WriteBehindHost {
       const inode = this.#table.get(number);
       if (inode?.isOrphan !== false) continue;
       inode.requireRevalidation();
-      if (inode.needsFlush) Promise.resolve(this.#cache.order.share([number])).catch(discard);
+      if (inode.needsFlush || inode.isMappable) Promise.resolve(this.#cache.order.share([number])).catch(discard);
       this.#cache.holds?.secure(this.#cache, inode)?.catch(discard);
     }
   }

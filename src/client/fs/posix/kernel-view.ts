@@ -33,6 +33,8 @@ export interface OpenersView {
 export interface PagesView {
   /** Whether a READ may have filled or locked pages of the file. */
   readonly wasRead: boolean;
+  /** Whether the kernel may have cached pages since a descriptor with O_RDWR was opened. Only POSIX order tracks that. */
+  readonly mayBeMapped: boolean;
   noteRead(): void;
   /** Records that the kernel may zero these cached bytes, so that their writeback does not count as an application's change. */
   noteZeroedByKernel(span: ByteSpan): void;

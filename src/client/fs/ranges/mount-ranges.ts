@@ -18,13 +18,16 @@ const INTERIM_RESPONSE_MS = 3_000;
 export class MountRanges {
   readonly #session: RangeSession;
   readonly #writer: Flusher;
+  readonly #allowsMappings: boolean;
   readonly #namespaces = new Map<string, NamespaceRanges>();
   /** Recalls without a final response, by id. */
   #recalls = new Map<number, Promise<ResponseOf<"rangeRecall">>>();
   readonly #ticker: Ticker;
 
-  constructor(node: NodeClient, writer: Flusher) {
-    this.#session = new RangeSession(node, writer);
+  /** `allowsMappings`: a descriptor with O_RDWR can be mapped shared. */
+  constructor(node: NodeClient, writer: Flusher, allowsMappings: boolean) {
+    this.#allowsMappings = allowsMappings;
+    this.#session = new RangeSession(node, writer, () => [...this.#namespaces.values()].flatMap((ranges) => ranges.pageClaims()));
     this.#writer = writer;
     this.#ticker = new Ticker(CHECK_MS, () => {
       this.#session.settle();
@@ -34,7 +37,7 @@ export class MountRanges {
 
   /** The result gives the order that the mount and the node which was connected last both have. */
   open(namespace: NamespaceCache): () => WriteOrder {
-    const ranges = new NamespaceRanges(namespace, this.#session, this.#writer);
+    const ranges = new NamespaceRanges(namespace, this.#session, this.#writer, this.#allowsMappings);
     this.#namespaces.set(namespace.shard.name, ranges);
     return () => (this.#session.isOn ? ranges : CLOSE_TO_OPEN);
   }
@@ -53,6 +56,11 @@ export class MountRanges {
     this.#recalls = new Map();
     this.#session.disconnected();
     for (const ranges of this.#namespaces.values()) ranges.disconnected();
+  }
+
+  /** Takes the node's word on whether any other mount uses this one's namespaces. */
+  noteAlone(isAlone: boolean): void {
+    this.#session.isAlone = isAlone;
   }
 
   async recall(recall: RequestOf<"rangeRecall">): Promise<ResponseOf<"rangeRecall">> {

@@ -3,7 +3,7 @@
  *
  * 1. Descriptors write through the page cache wherever they can, so that the kernel updates its own pages.
  *    ../ops/direct-io.ts has the exceptions.
- * 2. A write that bypasses it gets its reply only after the pages from its offset on are invalidated. Kernels do not do this reliably:
+ * 2. A write that bypasses it gets its reply only after its pages are invalidated. Kernels do not do this reliably:
  *    before 6.6 not at all, later only before the write, when a concurrent reader can load the old page again.
  * 3. The kernel does not learn a file's size while it may have stale pages. It would serve the zeros past the old end of the file as data.
  * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
@@ -26,6 +26,8 @@ export interface Replacement {
   readonly bytes: number;
   /** `hasEffect` is set once the bytes are buffered. The write may then still wait for the node. */
   readonly caller: { readonly hasEffect: boolean };
+  /** Invalidates only the replaced bytes. Without it all later pages go too, which spares later writes an invalidation. */
+  readonly dropReplaced?: (() => Promise<void>) | undefined;
 }
 
 interface FileRange {
@@ -85,9 +87,10 @@ export class PageCache {
   }
 
   /** Applies rules 2 and 4 to a write in flight. The kernel holds no page lock for such a write, so the reply can wait. */
-  bypassed(ino: number, offset: Offset, written: MaybePromise<number>, { bytes, caller }: Replacement): MaybePromise<number> {
-    if (typeof written !== "number") return this.#bypassedLater(ino, offset, written, { bytes, caller });
-    const dropped = this.#drop(ino, offset);
+  bypassed(ino: number, offset: Offset, written: MaybePromise<number>, replacement: Replacement): MaybePromise<number> {
+    if (typeof written !== "number") return this.#bypassedLater(ino, offset, written, replacement);
+    const { bytes, dropReplaced } = replacement;
+    const dropped = this.#drop(ino, offset, dropReplaced);
     if (dropped === undefined) return written;
     const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller: null });
     return dropped.then(() => {
@@ -96,7 +99,12 @@ export class PageCache {
     });
   }
 
-  async #bypassedLater(ino: number, offset: Offset, writing: Promise<number>, { bytes, caller }: Replacement): Promise<number> {
+  async #bypassedLater(
+    ino: number,
+    offset: Offset,
+    writing: Promise<number>,
+    { bytes, caller, dropReplaced }: Replacement,
+  ): Promise<number> {
     const offsets = this.#writing.get(ino) ?? [];
     offsets.push(offset);
     this.#writing.set(ino, offsets);
@@ -109,7 +117,7 @@ export class PageCache {
       offsets.splice(offsets.indexOf(offset), 1);
       if (offsets.length === 0) this.#writing.delete(ino);
       // Also after a failure: the bytes may have been buffered before the node refused them.
-      await this.#drop(ino, offset);
+      await this.#drop(ino, offset, dropReplaced);
       this.#unprotect(ino, range);
     }
   }
@@ -163,10 +171,11 @@ export class PageCache {
     return parts;
   }
 
-  /** Resolves when the kernel has no page from the offset on; undefined: it has none now. */
-  #drop(ino: number, from: Offset): Promise<void> | undefined {
+  /** Resolves when the kernel has no page from the offset on, or none of those that `dropPart` invalidates; undefined: it has none now. */
+  #drop(ino: number, from: Offset, dropPart?: () => Promise<void>): Promise<void> | undefined {
     const emptyFrom = this.#emptyFrom.get(ino);
     if (emptyFrom !== undefined && emptyFrom <= from) return this.#invalidating.get(ino);
+    if (dropPart !== undefined) return this.invalidating(ino, dropPart());
     this.#emptyFrom.set(ino, from);
     return this.invalidating(ino, this.dropPages(ino, from));
   }

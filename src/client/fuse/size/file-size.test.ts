@@ -192,3 +192,12 @@ test("a raise waits for a cut whose page stays locked through an outage", async 
   await raised;
   expect(kernel.size).toBe(80);
 });
+
+test("an append that lands beyond the kernel's end leaves its size to be raised, also if no page was read", async () => {
+  const { file, view, shown, kernel } = followedLog();
+  view.openers.hasUncachedWriter = false;
+  shown.size = 300;
+  await file.beforeWriteReply(WRITER, 200);
+  await file.align();
+  expect(kernel.size).toBe(300);
+});

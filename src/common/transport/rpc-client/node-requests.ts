@@ -28,6 +28,11 @@ export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClie
       yielding.then((yielded) => reply(encodeResponseFrame("rangeRecall", frame.requestId, yielded))).catch(failed);
       return;
     }
+    if (frame.op === "company") {
+      options.onCompany?.(decodeRequest("company", frame.header).isAlone);
+      reply(encodeResponseFrame("company", frame.requestId, {}));
+      return;
+    }
     if (frame.op === "stopping") {
       const synced = options.onStopping?.() ?? Promise.resolve();
       synced.then(() => reply(encodeResponseFrame("stopping", frame.requestId, {}))).catch(failed);

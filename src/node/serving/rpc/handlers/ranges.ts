@@ -1,7 +1,8 @@
 /** A session's leases on byte ranges. */
 import { Serial } from "#common/async/serial.ts";
+import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import { APPENDED_RECORD_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import { APPENDED_RECORD_MAX_BYTES, LEASE_MS, TAG_BYTES } from "#common/protocol/limits.ts";
 import type { FileRecords, KnownRegion, RequestOf } from "#common/protocol/messages.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
 import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
@@ -92,5 +93,15 @@ function claim(connection: ConnectionState, { kind, files }: RequestOf<"rangeCla
     isUnbroken && leases?.ranges.claim(session, ino, ranges) === true ? [] : [index],
   );
   if (kind !== "add") session.declaredRanges(lost.length === 0);
+  if (kind === "declare") joinMounts(connection, session);
   return lost;
+}
+
+function joinMounts(connection: ConnectionState, { about }: Session): void {
+  const { frames, tenant, isClosed } = connection;
+  if (frames === null || isClosed || about.kind !== "mount") return;
+  const tell = (isAlone: boolean): void => {
+    if (frames.protocol > 13) frames.call("company", { isAlone }, LEASE_MS).catch(discard);
+  };
+  connection.leaveMounts ??= tenant.loneMounts.join({ namespaces: about.namespaces, tell });
 }
