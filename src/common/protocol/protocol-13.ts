@@ -35,8 +35,9 @@ function commitOf13({ delta: { isAccess: _, changed: __, ...delta }, ...request 
 
 /** The request without the fields that protocol 13 lacks, or null if it needs no change. */
 export function requestOf13(op: OpName, request: RequestOf<OpName>): RequestOf<OpName> | null {
-  if (op !== "snapshotCreate") return op === "commit" ? commitOf13(request as RequestOf<"commit">) : null;
-  const { isRotation: _, ...older } = request as RequestOf<"snapshotCreate">;
+  if (op === "commit") return commitOf13(request as RequestOf<"commit">);
+  if (op !== "snapshotCreate" && op !== "credit" && op !== "namespaceCredit") return null;
+  const { isRotation: _, mayOverdraw: __, ...older } = request as RequestOf<"snapshotCreate"> & RequestOf<"credit">;
   return older;
 }
 

@@ -217,8 +217,8 @@ export class SpaceAccount {
    * `bound` returns the most that the credit may grow by, given the growth that is needed; or a promise, after which it is asked again.
    * @throws NodeError "session_lost"
    */
-  async credit(session: Session, bytes: number, needed: number, bound?: CreditBound): Promise<ResponseOf<"credit">> {
-    const response = await this.#credit(session, bytes, needed, bound);
+  async credit(session: Session, bytes: number, needed: number, bound?: CreditBound, mayOverdraw = false): Promise<ResponseOf<"credit">> {
+    const response = await this.#credit(session, bytes, needed, bound, mayOverdraw);
     // Without a quota, records use up no credit here, so the credit that a session holds proves no space for more of them.
     const { freeBytes } = this.#metadataBound();
     const maxBytes = Math.min(freeBytes, Math.max(needed, Math.floor(freeBytes * CREDIT_AHEAD_PART)));
@@ -227,7 +227,13 @@ export class SpaceAccount {
     return { ...response, granted: maxBytes, overQuota: false };
   }
 
-  async #credit(session: Session, bytes: number, needed: number, bound?: CreditBound): Promise<ResponseOf<"credit">> {
+  async #credit(
+    session: Session,
+    bytes: number,
+    needed: number,
+    bound: CreditBound | undefined,
+    mayOverdraw: boolean,
+  ): Promise<ResponseOf<"credit">> {
     const { credits } = this;
     const { isOwnDisk } = this.#chunks;
     for (;;) {
@@ -262,9 +268,13 @@ export class SpaceAccount {
       // A fallocate that fails must not take the rest of the space from other mounts. The first request after a restart, or one without
       // any advance, may restate the credit for accepted writes, and there every part helps.
       const isFutile = needed - held > Math.max(growth, WRITE_NEED_MAX_BYTES) && bytes > needed && !credits.isAwaited(session.id);
-      const granted = isFutile ? held : held + growth;
+      const lacking = Math.min(bytes, needed) - held;
+      const wantsOverdraft = mayOverdraw && limit !== undefined && growth < lacking && lacking <= Math.min(disk, allowed);
+      const overdrawn = wantsOverdraft ? this.#overdraft.take(limit, quota, lacking, false) : null;
+      const granted = held + (overdrawn !== null ? lacking : isFutile ? 0 : growth);
       const clearing = this.#clearHeadroom(used, { inodes: 0, bytes: granted - held });
       if (clearing !== null) {
+        this.#overdraft.giveBack(overdrawn ?? 0);
         await clearing;
         continue;
       }

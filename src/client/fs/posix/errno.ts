@@ -60,3 +60,8 @@ export class FsError extends Error {
 export function isStale(error: unknown): boolean {
   return error instanceof FsError && error.code === "ESTALE";
 }
+
+/** Whether a quota or a disk is full. */
+export function isOutOfSpace(error: unknown): error is FsError {
+  return error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC");
+}

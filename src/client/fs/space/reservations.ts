@@ -49,6 +49,11 @@ export class Reservations {
     return covered === 0 ? 0 : this.#owedFor(covered) + this.#sizes.onceBytes;
   }
 
+  /** Counts bytes that have no fixed place in a file (mapped-space.ts). A negative number releases them. */
+  hold(bytes: number): void {
+    this.#bytes += bytes;
+  }
+
   add(inode: DirtyState, start: number, end: number): void {
     this.#bytes -= inode.reservedBytes;
     inode.reserved ??= new ReservedRanges();

@@ -7,7 +7,7 @@
  */
 import { discard } from "#common/discard.ts";
 import { MIB } from "#common/protocol/limits.ts";
-import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
 import { toFsError } from "../shard/node-calls.ts";
 
@@ -28,7 +28,7 @@ export interface Owed {
 }
 
 /** Sends `credit` or `namespaceCredit`. */
-type CreditRequest = (bytes: number, needed: number) => Promise<ResponseOf<"credit">>;
+type CreditRequest = (request: RequestOf<"credit">) => Promise<ResponseOf<"credit">>;
 
 export class SpaceCredit {
   readonly #request: CreditRequest;
@@ -50,6 +50,8 @@ export class SpaceCredit {
   #isOwnDisk = false;
   /** The number of insufficient grants. Each invalidates cached statfs results. */
   refusals = 0;
+  /** Whether the last request has got little more than it needed, as happens near a limit. */
+  isShort = false;
 
   constructor(request: CreditRequest, owed: Owed, holder: "tenant" | "namespace") {
     this.#request = request;
@@ -81,13 +83,16 @@ export class SpaceCredit {
     this.#surplusSinceMs ??= this.#usedAtMs;
   }
 
-  /** Requests credit for `bytes` more. The caller must recheck `spare`. @throws FsError EDQUOT, ENOSPC, or if the node is unreachable */
-  async obtain(bytes: number): Promise<void> {
+  /**
+   * Requests credit for `bytes` more. The caller must recheck `spare`. With `mayOverdraw`, it may come from the quota's overdraft.
+   * @throws FsError EDQUOT, ENOSPC, or if the node is unreachable
+   */
+  async obtain(bytes: number, mayOverdraw = false): Promise<void> {
     if (this.#asking !== null) {
       await this.#asking;
       if (this.spare >= bytes) return;
     }
-    await this.#ask(bytes);
+    await this.#ask(bytes, mayOverdraw);
     if (this.spare < bytes && this.#refusal !== null) throw this.#refusal;
   }
 
@@ -112,14 +117,15 @@ export class SpaceCredit {
   }
 
   /** Concurrent requests are serialized. */
-  #ask(bytes: number): Promise<void> {
+  #ask(bytes: number, mayOverdraw = false): Promise<void> {
     return this.#alone(async () => {
       const owed = this.#owed.bytes;
       const settled = this.#owed.settledBytes;
       const needed = owed + bytes;
       this.#mayHold = true;
       const wanted = needed + Math.max(0, this.spare) + PORTION_BYTES;
-      const { granted, overQuota } = await this.#call(wanted, needed);
+      const { granted, overQuota } = await this.#call({ bytes: wanted, needed, ...(mayOverdraw && { mayOverdraw }) });
+      this.isShort = granted - needed < AHEAD_MIN_BYTES;
       this.#grantedUntil = Math.max(this.#grantedUntil, granted + settled);
       this.#lastSpare = Math.max(0, this.spare);
       // The write that asked may still wait for its other credit.
@@ -136,7 +142,7 @@ export class SpaceCredit {
       const settled = this.#owed.settledBytes;
       this.#grantedUntil = owed + settled + spare;
       this.#lastSpare = spare;
-      const { granted } = await this.#call(owed + spare, owed);
+      const { granted } = await this.#call({ bytes: owed + spare, needed: owed });
       this.#grantedUntil = Math.min(this.#grantedUntil, granted + settled);
     });
   }
@@ -150,9 +156,9 @@ export class SpaceCredit {
     await asking;
   }
 
-  async #call(bytes: number, needed: number): Promise<{ granted: number; overQuota: boolean }> {
+  async #call(request: RequestOf<"credit">): Promise<{ granted: number; overQuota: boolean }> {
     try {
-      const response = await this.#request(bytes, needed);
+      const response = await this.#request(request);
       this.#isOwnDisk = response.isOwnDisk;
       return response;
     } catch (error) {

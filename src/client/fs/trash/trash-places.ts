@@ -5,7 +5,7 @@ import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Tree } from "../names/tree.ts";
-import { FsError, isStale } from "../posix/errno.ts";
+import { FsError, isOutOfSpace, isStale } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { createDirectory, daysOf, groupsOf, ROOT_CALLER } from "./trash-directories.ts";
 import { bucketName, dayName, expiryMs, groupName, TRASH_PATH, UNBUCKETED_ENTRIES } from "./trash-layout.ts";
@@ -30,7 +30,9 @@ export class TrashPlaces {
     const group = await this.#group(dayName(Date.now()));
     const { entries = 0, links = 0 } = group.counters ?? {};
     if (entries - links < UNBUCKETED_ENTRIES) return group;
-    return await this.#directory(group, bucketName(parent)).catch((error: unknown) => (isFull(error) ? group : Promise.reject(error)));
+    return await this.#directory(group, bucketName(parent)).catch((error: unknown) =>
+      isOutOfSpace(error) ? group : Promise.reject(error),
+    );
   }
 
   /** Asks the node. If another mount has removed the directory, the next holderFor() creates it again. */
@@ -51,7 +53,7 @@ export class TrashPlaces {
       for (const name of [...TRASH_PATH, day, groupName(this.#days)]) directory = await this.#directory(directory, name);
       return directory;
     } catch (error) {
-      if (!isFull(error)) throw error;
+      if (!isOutOfSpace(error)) throw error;
       if (this.#substitute?.day !== day) this.#substitute = { day, group: await this.#longestLasting(error) };
       return this.#substitute.group;
     }
@@ -91,8 +93,4 @@ export class TrashPlaces {
       return found.inode;
     }
   }
-}
-
-function isFull(error: unknown): error is FsError {
-  return error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC");
 }

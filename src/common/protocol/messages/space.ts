@@ -65,9 +65,9 @@ export const SPACE_OPS = {
   /**
    * Sets the session's space credit to `bytes`, or less if less is free. Credit never shrinks unless the session asks for that. Uploads and
    * commits consume it, and other sessions see it as used space. `needed` is the minimum to proceed; when space is short, little more is
-   * granted. A large need that does not fit may leave the credit as it was.
+   * granted. A large need that does not fit may leave the credit as it was. With `mayOverdraw`, the need may come from the quota's overdraft.
    */
-  credit: operation(27, { bytes: count, needed: count }, credit),
+  credit: operation(27, { bytes: count, needed: count, mayOverdraw: optional(flag) }, credit),
   /** Returns the tenant's limits, after any change. A change requires the CA's holder. */
   tenantLimit: operation(28, counted(change), { limits: inline(struct(counted(countOrNone))), used: inline(struct(counted(count))) }),
   /**
@@ -86,7 +86,7 @@ export const SPACE_OPS = {
   /** The usage and limits of every namespace, also of those without a limit. It keeps no namespace open. Since protocol 14. */
   namespaceUsage: operation(157, {}, { namespaces: list(namespaceSums, NAMESPACES_MAX) }),
   /** Like `credit`, against one namespace's quota. Commits consume it, with the chunks that they add to the namespace. */
-  namespaceCredit: operation(124, { ns: namespace, bytes: count, needed: count }, credit),
+  namespaceCredit: operation(124, { ns: namespace, bytes: count, needed: count, mayOverdraw: optional(flag) }, credit),
   /**
    * Lends spare space for copies of stored chunks: at least `needed` bytes and at most `bytes`, or else none. The session numbers its loans,
    * and ends one with `bytes` 0.

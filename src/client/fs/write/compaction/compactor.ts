@@ -16,7 +16,7 @@ import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import type { Inode } from "../../inodes/inode.ts";
 import type { NamespaceCache } from "../../inodes/namespace.ts";
-import { FsError } from "../../posix/errno.ts";
+import { FsError, isOutOfSpace } from "../../posix/errno.ts";
 import { FileType } from "../../records/inode-record.ts";
 import { SPARE_POLL_MS, SpareLoans } from "../../space/spare-loans.ts";
 import { type CompactionResult, FileCompaction } from "./file-compaction.ts";
@@ -131,7 +131,7 @@ export class Compactor {
       try {
         return await obtain();
       } catch (error) {
-        if (isLast || !(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
+        if (isLast || !isOutOfSpace(error)) throw error;
         beforeWait?.();
         const hasCompacted = endMs === null && (await this.finish());
         endMs ??= performance.now() + RECALL_TIMEOUT_MS;

@@ -1,0 +1,163 @@
+/** A shared mapping at a full quota: a store is kept or raises SIGBUS, read(2) never fails, and unused reservations end. */
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { join } from "node:path";
+import { until } from "../support/deadline.ts";
+import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { JobMounts } from "../support/mount/kinds.ts";
+import { py } from "../support/posix/posix.ts";
+
+const PRELUDE = py`
+  import errno, mmap, os, random, signal, subprocess, sys, time
+  MIB, PAGE = 2**20, mmap.PAGESIZE
+  os.chdir(sys.argv[1])
+  def create(name, size): fd = os.open(name, os.O_RDWR | os.O_CREAT); os.ftruncate(fd, size); return fd
+  # Equal chunks would be stored only once.
+  def page(name, index): return random.Random(f"{name}{index}").randbytes(PAGE)
+  def store(fd, size):
+      """Fills a mapping in a child, which never calls msync. Returns how it ended, and the number of pages that it has stored."""
+      count, name = mmap.mmap(-1, 8), os.path.basename(os.readlink(f"/proc/self/fd/{fd}"))
+      if (child := os.fork()) == 0:
+          mapping = mmap.mmap(fd, size)
+          for index in range(size // PAGE):
+              mapping[index * PAGE:(index + 1) * PAGE] = page(name, index); count[:] = (index + 1).to_bytes(8)
+          os._exit(0)
+      status = os.waitpid(child, 0)[1]
+      return signal.Signals(os.WTERMSIG(status)).name if os.WIFSIGNALED(status) else "exit", int.from_bytes(count[:])
+  def lost(name, pages):
+      with open(name, "rb") as file: return sum(file.read(PAGE) != page(name, index) for index in range(pages))
+  def fill():
+      with open("filler", "ab", buffering=0) as file:
+          for size in [MIB, 32768]:
+              try:
+                  while True: file.write(os.urandom(size))
+              except OSError as error: assert error.errno == errno.EDQUOT
+  def reads_zeros(fd, size): return all(os.pread(fd, MIB, at) == bytes(MIB) for at in range(0, size, MIB))
+`;
+
+let node: TestNode;
+
+beforeAll(async () => {
+  node = await TestNode.start();
+});
+afterAll(cleanUp);
+beforeEach(() => allowWarnings("EDQUOT"));
+
+async function limitCommand(tenant: string, ...scope: string[]): Promise<string[]> {
+  await node.credentials(tenant);
+  return [KISEKI, "tenant", "limit", tenant, ...scope, "--bytes", "8M", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")];
+}
+
+async function limit(tenant: string, ...scope: string[]): Promise<void> {
+  const [program, ...args] = await limitCommand(tenant, ...scope);
+  await runOk(program, args);
+}
+
+function python({ path }: TestMount, code: string, ...args: string[]): Promise<string> {
+  return runOk("python3", ["-c", `${PRELUDE}\n${code}`, path, ...args]);
+}
+
+/** The pages that a new mount finds wrong. */
+async function lostPages(tenant: string, name: string, pages: string): Promise<number> {
+  await using other = await TestMount.mount(node, { tenant });
+  return Number(await python(other, `print(lost("${name}", ${pages}))`));
+}
+
+test("[QUOTA-6] a user's mapping gets SIGBUS at its namespace's quota, and keeps every earlier store", async () => {
+  const job = await JobMounts.prepare("user", node);
+  await limit("t", "--namespace", "default");
+  const { path } = await job.mount(node.addr);
+  const code = py`
+    fd = create("array", 24 * MIB); print(*store(fd, 24 * MIB)); os.fsync(fd)
+    print(os.pread(os.open("array", os.O_RDONLY), PAGE, 23 * MIB) == bytes(PAGE))
+  `;
+  const [end, pages, readsHole] = (await job.account.runOk("python3", "-c", `${PRELUDE}\n${code}`, path)).split(/\s/);
+  expect([end, readsHole]).toEqual(["SIGBUS", "True"]);
+  expect(Number(pages) * 4_096).toBeWithin(7 * 2 ** 20, 13 * 2 ** 20);
+  expect(await lostPages("t", "array", pages)).toBe(0);
+});
+
+test("[QUOTA-6] a descriptor from before the quota reads holes, and its mapping loses no store", async () => {
+  await using mount = await TestMount.mount(node, { tenant: "early" });
+  const code = py`
+    fd = create("array", 24 * MIB); assert reads_zeros(fd, MIB); os.close(fd)
+    fd = os.open("array", os.O_RDWR)
+    subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
+    while os.statvfs(".").f_blocks * os.statvfs(".").f_frsize > 8 * MIB: time.sleep(0.1)
+    # The mount returns its earlier credit after 2 s.
+    time.sleep(3.5); fill()
+    print(reads_zeros(fd, 3 * MIB), *store(fd, 24 * MIB)); os.fsync(fd)
+  `;
+  const [readsHoles, end, pages] = (await python(mount, code, ...(await limitCommand("early")))).split(/\s/);
+  expect([readsHoles, end]).toEqual(["True", "SIGBUS"]);
+  expect(await lostPages("early", "array", pages)).toBe(0);
+});
+
+test("[QUOTA-6] at a full quota, holes can be read, and stored data can be overwritten through a mapping", async () => {
+  await limit("full");
+  await using mount = await TestMount.mount(node, { tenant: "full" });
+  const code = py`
+    data, sparse = create("data", 0), create("sparse", 24 * MIB); os.write(data, os.urandom(2 * MIB)); os.fsync(data); fill()
+    reader = os.open("sparse", os.O_RDONLY)
+    print(reads_zeros(sparse, 24 * MIB), reads_zeros(reader, 4 * MIB), any(mmap.mmap(reader, 6 * MIB, prot=mmap.PROT_READ)[4 * MIB:]))
+    print(*store(data, 2 * MIB), store(sparse, 24 * MIB)[0]); os.fsync(data); os.fsync(sparse)
+  `;
+  expect(await python(mount, code)).toBe("True True False\nexit 512 SIGBUS\n");
+  expect(await lostPages("full", "data", "512")).toBe(0);
+});
+
+test("[QUOTA-7] pages that a mapping only loads show no blocks, and give their space back", async () => {
+  await limit("loads");
+  await using mount = await TestMount.mount(node, { tenant: "loads" });
+  await using other = await TestMount.mount(node, { tenant: "loads" });
+  const code = py`
+    fd = create("sparse", 24 * MIB); mapping = mmap.mmap(fd, 0); mapping[0] = 1
+    print(any(mapping[PAGE:]), os.fstat(fd).st_blocks * 512 < MIB)
+    with open("own", "wb") as file: file.write(os.urandom(2 * MIB))
+    print(any(mapping[PAGE:4 * MIB]), flush=True)
+    free = lambda: os.statvfs(sys.argv[2]).f_bavail * os.statvfs(sys.argv[2]).f_frsize
+    while free() < 5 * MIB: time.sleep(0.2)
+    print(any(mapping[PAGE:4 * MIB]), mapping[0])
+  `;
+  expect(await python(mount, code, other.path)).toBe("False True\nFalse\nFalse 1\n");
+  await until(async () => Number(await runOk("stat", ["-fc", "%a", other.path])) * 4_096 > 5 * 2 ** 20, "the space after the close");
+});
+
+test("[QUOTA-7] stores that are not written back yet keep their space from another mount", async () => {
+  await limit("raced");
+  await using mount = await TestMount.mount(node, { tenant: "raced" });
+  await using other = await TestMount.mount(node, { tenant: "raced" });
+  const code = py`
+    fd = create("array", 3 * MIB); mapping = mmap.mmap(fd, 0); mapping[:] = b"".join(page("array", index) for index in range(768))
+    os.chdir(sys.argv[2]); fill(); print(os.stat("filler").st_size < 5 * MIB); mapping.flush()
+  `;
+  expect(await python(mount, code, other.path)).toBe("True\n");
+  expect(await lostPages("raced", "array", "768")).toBe(0);
+});
+
+test("[QUOTA-6] many small arrays end with SIGBUS, and none is lost once there is space again", async () => {
+  await limit("many");
+  await using mount = await TestMount.mount(node, { tenant: "many" });
+  const code = py`
+    fill(); files = [create(f"array{i}", MIB) for i in range(40)]
+    stored = next(i for i, fd in enumerate(files) if store(fd, MIB)[0] == "SIGBUS")
+    print(stored, flush=True); subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
+    for fd in files: os.fsync(fd)
+  `;
+  const stored = Number(await python(mount, code, ...(await limitCommand("many")).map((word) => (word === "8M" ? "1G" : word))));
+  expect(stored).toBeWithin(1, 20);
+  for (const index of [0, stored - 1]) expect(await lostPages("many", `array${index}`, "256")).toBe(0);
+});
+
+test("[QUOTA-6] SQLite in WAL mode reports a full quota, and gets no SIGBUS", async () => {
+  await limit("wal");
+  await using mount = await TestMount.mount(node, { tenant: "wal" });
+  const code = py`
+    import sqlite3
+    database = sqlite3.connect("wal.db", isolation_level=None)
+    for statement in ["pragma journal_mode=wal", "pragma wal_autocheckpoint=0", "create table rows (data)"]: database.execute(statement)
+    try:
+        while True: database.execute("insert into rows values (randomblob(200000))")
+    except sqlite3.OperationalError: print(database.execute("select count(*) > 10 from rows").fetchone())
+  `;
+  expect(await python(mount, code)).toBe("(1,)\n");
+});
