@@ -62,7 +62,7 @@ async function lostPages(tenant: string, name: string, pages: string): Promise<n
   return Number(await python(other, `print(lost("${name}", ${pages}))`));
 }
 
-test("[QUOTA-6] a user's mapping gets SIGBUS at its namespace's quota, and keeps every earlier store", async () => {
+test("[MAP-5] a user's mapping gets SIGBUS at its namespace's quota, and keeps every earlier store", async () => {
   const job = await JobMounts.prepare("user", node);
   await limit("t", "--namespace", "default");
   const { path } = await job.mount(node.addr);
@@ -76,7 +76,7 @@ test("[QUOTA-6] a user's mapping gets SIGBUS at its namespace's quota, and keeps
   expect(await lostPages("t", "array", pages)).toBe(0);
 });
 
-test("[QUOTA-6] a descriptor from before the quota reads holes, and its mapping loses no store", async () => {
+test("[MAP-5] a descriptor from before the quota reads holes, and its mapping loses no store", async () => {
   await using mount = await TestMount.mount(node, { tenant: "early" });
   const code = py`
     fd = create("array", 24 * MIB); assert reads_zeros(fd, MIB); os.close(fd)
@@ -92,7 +92,7 @@ test("[QUOTA-6] a descriptor from before the quota reads holes, and its mapping 
   expect(await lostPages("early", "array", pages)).toBe(0);
 });
 
-test("[QUOTA-6] at a full quota, holes can be read, and stored data can be overwritten through a mapping", async () => {
+test("[MAP-5] at a full quota, holes can be read, and stored data can be overwritten through a mapping", async () => {
   await limit("full");
   await using mount = await TestMount.mount(node, { tenant: "full" });
   const code = py`
@@ -105,7 +105,7 @@ test("[QUOTA-6] at a full quota, holes can be read, and stored data can be overw
   expect(await lostPages("full", "data", "512")).toBe(0);
 });
 
-test("[QUOTA-7] pages that a mapping only loads show no blocks, and give their space back", async () => {
+test("[MAP-6] pages that a mapping only loads show no blocks, and give their space back", async () => {
   await limit("loads");
   await using mount = await TestMount.mount(node, { tenant: "loads" });
   await using other = await TestMount.mount(node, { tenant: "loads" });
@@ -122,19 +122,19 @@ test("[QUOTA-7] pages that a mapping only loads show no blocks, and give their s
   await until(async () => Number(await runOk("stat", ["-fc", "%a", other.path])) * 4_096 > 5 * 2 ** 20, "the space after the close");
 });
 
-test("[QUOTA-7] stores that are not written back yet keep their space from another mount", async () => {
+test("[MAP-6] stores that are not written back yet keep their space from another mount", async () => {
   await limit("raced");
   await using mount = await TestMount.mount(node, { tenant: "raced" });
   await using other = await TestMount.mount(node, { tenant: "raced" });
   const code = py`
-    fd = create("array", 3 * MIB); mapping = mmap.mmap(fd, 0); mapping[:] = b"".join(page("array", index) for index in range(768))
-    os.chdir(sys.argv[2]); fill(); print(os.stat("filler").st_size < 5 * MIB); mapping.flush()
+    os.close(create("filler", 0)); fd = create("array", 7 * MIB); mapping = mmap.mmap(fd, 0); mapping[:] = b"".join(page("array", index) for index in range(1792))
+    os.chdir(sys.argv[2]); fill(); print(os.stat("filler").st_size < MIB); mapping.flush()
   `;
   expect(await python(mount, code, other.path)).toBe("True\n");
-  expect(await lostPages("raced", "array", "768")).toBe(0);
+  expect(await lostPages("raced", "array", "1792")).toBe(0);
 });
 
-test("[QUOTA-6] many small arrays end with SIGBUS, and none is lost once there is space again", async () => {
+test("[MAP-5] many small arrays end with SIGBUS, and none is lost once there is space again", async () => {
   await limit("many");
   await using mount = await TestMount.mount(node, { tenant: "many" });
   const code = py`
@@ -148,7 +148,7 @@ test("[QUOTA-6] many small arrays end with SIGBUS, and none is lost once there i
   for (const index of [0, stored - 1]) expect(await lostPages("many", `array${index}`, "256")).toBe(0);
 });
 
-test("[QUOTA-6] SQLite in WAL mode reports a full quota, and gets no SIGBUS", async () => {
+test("[MAP-5] SQLite in WAL mode reports a full quota, and gets no SIGBUS", async () => {
   await limit("wal");
   await using mount = await TestMount.mount(node, { tenant: "wal" });
   const code = py`
@@ -160,4 +160,32 @@ test("[QUOTA-6] SQLite in WAL mode reports a full quota, and gets no SIGBUS", as
     except sqlite3.OperationalError: print(database.execute("select count(*) > 10 from rows").fetchone())
   `;
   expect(await python(mount, code)).toBe("(1,)\n");
+});
+
+test("[MAP-5] scattered stores that fit get no SIGBUS, and loads take no space from another mount", async () => {
+  await limit("scattered");
+  await using mount = await TestMount.mount(node, { tenant: "scattered" });
+  await using other = await TestMount.mount(node, { tenant: "scattered" });
+  const code = py`
+    loaded = [mmap.mmap(create(f"loaded{i}", 200 * PAGE), 0) for i in range(10)]; print(any(any(mapping[:]) for mapping in loaded))
+    with open(f"{sys.argv[2]}/data", "wb") as file: file.write(os.urandom(5 * MIB)); os.fsync(file.fileno())
+    mapping = mmap.mmap(create("sparse", 24 * MIB), 0); mapping[::MIB] = 24 * b"x"; mapping.flush()
+    with open(f"{sys.argv[2]}/sparse", "rb") as file: print(file.read().count(b"x"))
+  `;
+  expect(await python(mount, code, other.path)).toBe("False\n24\n");
+});
+
+test("[MAP-5] overwriting a snapshot's data ends with SIGBUS before the stores outgrow the write buffer", async () => {
+  const raise = (await limitCommand("kept")).map((word) => (word === "8M" ? "1G" : word));
+  await using mount = await TestMount.mount(node, { tenant: "kept", hasTenantKey: true, args: ["-o", "cache_l1_max=32M"] });
+  await python(mount, 'fd = create("array", 0); os.write(fd, os.urandom(40 * MIB)); os.fsync(fd)');
+  await runOk(KISEKI, ["snapshot", "create", mount.path, "before"]);
+  await limit("kept");
+  const code = py`
+    time.sleep(3.5); fd = os.open("array", os.O_RDWR); print(*store(fd, 40 * MIB), flush=True)
+    subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL); os.fsync(fd)
+  `;
+  const [end, pages] = (await python(mount, code, ...raise)).split(/\s/);
+  expect(end).toBe("SIGBUS");
+  expect(await lostPages("kept", "array", pages)).toBe(0);
 });

@@ -147,6 +147,16 @@ describe.each([...MOUNT_KINDS])("on the mounts of a %s", (kind) => {
     expect(requests).toBe("0");
   });
 
+  test("[MAP-3] a read-only mapping keeps its pages while another mount extends the file", async () => {
+    const requests = await python(py`
+      put(f"{A}/growing", 2**20 * b"x"); writer = os.open(f"{A}/growing", os.O_WRONLY)
+      view = mmap.mmap(os.open(f"{B}/growing", os.O_RDONLY), 0, prot=mmap.PROT_READ); before = range_requests()
+      for turn in range(100): os.pwrite(writer, 4_096 * b"y", 2**20 + 4_096 * turn); assert view[2**20 - 1] == ord("x")
+      print(range_requests() - before)
+    `);
+    expect(Number(requests)).toBeLessThan(40);
+  });
+
   test("[SHARE-21] a copy through an open descriptor includes what another mount has added", async () => {
     const short = await python(py`
       import itertools

@@ -3,7 +3,8 @@
  *
  *   a READ that caches holes   holds credit for them. Their writeback uses it, and dropping the pages frees the rest.
  *   without credit             the file gets an allowance of pages, because a load and a read(2) send the same READ, and must not fail.
- *   after each allowance       the pages are dropped, which reveals any store. Then the next fault is refused, and raises SIGBUS.
+ *   after each allowance       the pages are dropped, which reveals any store. If that needs the overdraft, the next fault raises SIGBUS.
+ *   a READ that caches data    holds nothing, although chunks never change. The pages are dropped before they exceed the free space.
  *   a writeback                is not refused. It uses the quota's overdraft, or else stays buffered until there is space.
  *
  * The counts are estimates, because nothing tells which pages the kernel has evicted. The last rule covers the difference.
@@ -43,16 +44,29 @@ class MappedFile {
   span: ByteRange | null = null;
   /** performance.now() when the last of these pages was cached. */
   filledMs = 0;
-  /** Whether a writeback has arrived during the present allowance. */
-  hasStores = false;
-  /** Whether a writeback has found no space at all. Stored bytes then count like holes, because overwriting them needs new chunks. */
-  isOverdrawn = false;
+  /** Counts the writebacks. The first one proves that a mapping stores into the file. */
+  writebacks = 0;
+  /** Whether a writeback has needed the overdraft, or has found no space at all. In the second case, data counts like holes. */
+  shortage: "overdraft" | "stuck" | null = null;
+  /** The bytes other than holes that were cached since the last drop of all pages. */
+  dataBytes = 0;
+  /** The free space is checked when `dataBytes` exceeds this. */
+  checkAtBytes = ALLOWANCE_BYTES;
   dropping: Promise<unknown> | null = null;
-  /** The running request for credit or an allowance. Never rejects. */
-  renewal: Promise<unknown> | null = null;
+  #running: Promise<unknown> | null = null;
 
   constructor(namespace: NamespaceCache) {
     this.namespace = namespace;
+  }
+
+  /** Starts `work`, unless other work is running. The result then resolves at the end of that, even after its failure. */
+  inTurn(work: () => Promise<void>): Promise<unknown> {
+    if (this.#running !== null) return this.#running;
+    const working = work().finally(() => {
+      this.#running = null;
+    });
+    this.#running = Promise.allSettled([working]);
+    return working;
   }
 }
 
@@ -71,20 +85,18 @@ export class MappedSpace {
    * the promise resolves. `mayBeFault`: its descriptor allows a mapping to store. The promise rejects with FsError EDQUOT or ENOSPC.
    */
   admit(namespace: NamespaceCache, inode: Inode, read: ByteRange, mayBeFault: boolean): Promise<unknown> | null {
-    const bytes = this.#files.get(inode)?.isOverdrawn === true ? read.end - read.start : holeBytesIn(inode, read);
-    if (bytes === 0) return null;
+    const bytes = read.end - read.start;
+    const holeBytes = this.#files.get(inode)?.shortage === "stuck" ? bytes : holeBytesIn(inode, read);
+    if (holeBytes === 0 && inode.size <= ALLOWANCE_BYTES) return null;
     const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-    if (this.#take(file, bytes)) {
+    if (file.dataBytes > file.checkAtBytes) return file.inTurn(() => this.#checkFreeSpace(inode, file));
+    if (holeBytes > 0) {
+      if (!this.#take(file, holeBytes)) return file.inTurn(() => this.#renew(inode, file, Math.max(ALLOWANCE_BYTES, bytes), mayBeFault));
       file.span = hull(file.span ?? read, read);
       file.filledMs = performance.now();
-      return null;
     }
-    if (file.renewal !== null) return file.renewal;
-    const renewing = this.#renew(inode, file, read, mayBeFault).finally(() => {
-      file.renewal = null;
-    });
-    file.renewal = Promise.allSettled([renewing]);
-    return renewing;
+    file.dataBytes += bytes - holeBytes;
+    return null;
   }
 
   #take(file: MappedFile, bytes: number): boolean {
@@ -94,32 +106,57 @@ export class MappedSpace {
       return true;
     }
     const wanted = Math.min(bytes, HELD_MAX_BYTES - file.heldBytes);
-    if (!this.#space.canReserve(file.namespace, wanted)) return false;
+    if (!this.#mayHold(file) || !this.#space.canReserve(file.namespace, wanted)) return false;
     file.heldBytes += wanted;
     this.#space.hold(file.namespace, wanted);
     this.#space.used(file.namespace);
     return true;
   }
 
-  async #renew(inode: Inode, file: MappedFile, read: ByteRange, mayBeFault: boolean): Promise<void> {
+  /** Near a limit, pages that may only be read must not take the space of other mounts' writes. */
+  #mayHold({ writebacks, namespace }: MappedFile): boolean {
+    return writebacks > 0 || !this.#isShort(namespace);
+  }
+
+  #isShort({ shard }: NamespaceCache): boolean {
+    return (shard.lastStatfs?.freeBytes ?? 0) - this.#space.reservedBytes < HELD_MAX_BYTES;
+  }
+
+  /** Gets credit or an allowance for this many bytes of holes. */
+  async #renew(inode: Inode, file: MappedFile, bytes: number, mayBeFault: boolean): Promise<void> {
     const { namespace } = file;
-    const hadAllowance = file.allowance !== null;
-    const bytes = Math.max(ALLOWANCE_BYTES, read.end - read.start);
-    if (hadAllowance) await this.#drop(inode, file);
+    await namespace.unlessOutage(() => namespace.shard.noteSpace());
+    if (file.allowance !== null || !this.#mayHold(file)) await this.#drop(inode, file);
+    if (!this.#mayHold(file) && !this.#space.isOverdrawn(namespace)) {
+      file.allowance = bytes;
+      return;
+    }
     try {
       await namespace.unlessOutage(() => this.obtain(namespace, () => this.#space.obtainToReserve(namespace, bytes)));
       file.allowance = namespace.isInOutage ? bytes : null;
-      file.isOverdrawn = false;
+      file.shortage = null;
     } catch (error) {
-      if (mayBeFault && isOutOfSpace(error) && ((hadAllowance && file.hasStores) || this.#space.isOverdrawn(namespace))) {
-        // The kernel repeats a failed READ, so the refusal lasts until there is space.
-        file.allowance = 0;
-        throw error;
-      }
+      // The kernel repeats a failed READ, so a refusal lasts until there is space.
+      const isRefused = mayBeFault && isOutOfSpace(error) && (file.shortage !== null || this.#space.isOverdrawn(namespace));
+      file.allowance = isRefused ? 0 : bytes;
+      if (isRefused) throw error;
       discard(error);
-      file.allowance = bytes;
     }
-    file.hasStores = false;
+  }
+
+  /** Drops the file's pages if overwriting them could fill the free space. That happens ever more rarely while it reveals no store. */
+  async #checkFreeSpace(inode: Inode, file: MappedFile): Promise<void> {
+    const { namespace, writebacks } = file;
+    await namespace.unlessOutage(() => namespace.shard.noteSpace());
+    const safeBytes = (namespace.shard.lastStatfs?.freeBytes ?? 0) / 2;
+    if (file.dataBytes <= safeBytes) {
+      file.checkAtBytes = Math.max(safeBytes, file.dataBytes + ALLOWANCE_BYTES);
+      return;
+    }
+    file.span = WHOLE_FILE;
+    await this.#drop(inode, file);
+    file.checkAtBytes = file.writebacks > writebacks ? ALLOWANCE_BYTES : 2 * file.checkAtBytes;
+    file.dataBytes = 0;
   }
 
   /** Runs a request for credit. If it is refused, frees the space that mapped pages and compactions hold. Not for a writeback. */
@@ -142,33 +179,29 @@ export class MappedSpace {
   noteWriteback(inode: Inode, bytes: number): void {
     const file = this.#files.get(inode);
     if (file === undefined) return;
-    file.hasStores = true;
+    file.writebacks++;
     this.#free(file, Math.min(bytes, file.heldBytes));
   }
 
   /** Gets a writeback whatever credit there is. It must be accepted afterwards. It waits for no drop, because a drop waits for it. */
   async obtainForWriteback(namespace: NamespaceCache, inode: Inode, offset: Offset, bytes: number): Promise<void> {
     const space = this.#space;
-    const known = this.#files.get(inode);
-    if (known?.isOverdrawn === true && space.isOverdrawn(namespace)) return;
-    try {
-      await this.#compactor
-        .yieldSpace(namespace, () => space.obtainFor(namespace, inode, offset, bytes))
-        .catch((error) => (isOutOfSpace(error) ? space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)) : Promise.reject(error)));
-    } catch (error) {
-      discard(error);
-      // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
-      if (!isOutOfSpace(error) || inode.size <= ALLOWANCE_BYTES || !inode.isMappable) return;
-      const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-      Object.assign(file, { isOverdrawn: true, allowance: 0, span: WHOLE_FILE });
-      void this.#drop(inode, file);
-    }
+    const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
+    if (file.shortage === "stuck" && space.isOverdrawn(namespace)) return;
+    if (!(await lacksSpace(this.#compactor.yieldSpace(namespace, () => space.obtainFor(namespace, inode, offset, bytes))))) return;
+    file.shortage ??= "overdraft";
+    // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
+    if (!(await lacksSpace(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)))) || inode.size <= ALLOWANCE_BYTES) return;
+    file.shortage = "stuck";
+    file.allowance = 0;
+    file.span = WHOLE_FILE;
+    void this.#drop(inode, file);
   }
 
   /** Starts to free the credit of idle files. Call it regularly. */
   freeIdle(): void {
     for (const [inode, file] of this.#files) {
-      const idleMs = this.#space.isShort(file.namespace) ? IDLE_IF_SHORT_MS : IDLE_MS;
+      const idleMs = this.#isShort(file.namespace) ? IDLE_IF_SHORT_MS : IDLE_MS;
       if (file.heldBytes >= IDLE_KEPT_BYTES && performance.now() - file.filledMs > idleMs) void this.#drop(inode, file);
     }
   }
@@ -200,6 +233,17 @@ export class MappedSpace {
   #free(file: MappedFile, bytes: number): void {
     file.heldBytes -= bytes;
     this.#space.hold(file.namespace, -bytes);
+  }
+}
+
+/** Whether a request for credit is refused. The flush of the data reports any other failure. */
+async function lacksSpace(obtaining: Promise<void>): Promise<boolean> {
+  try {
+    await obtaining;
+    return false;
+  } catch (error) {
+    discard(error);
+    return isOutOfSpace(error);
   }
 }
 

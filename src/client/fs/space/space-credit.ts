@@ -50,8 +50,6 @@ export class SpaceCredit {
   #isOwnDisk = false;
   /** The number of insufficient grants. Each invalidates cached statfs results. */
   refusals = 0;
-  /** Whether the last request has got little more than it needed, as happens near a limit. */
-  isShort = false;
 
   constructor(request: CreditRequest, owed: Owed, holder: "tenant" | "namespace") {
     this.#request = request;
@@ -125,7 +123,6 @@ export class SpaceCredit {
       this.#mayHold = true;
       const wanted = needed + Math.max(0, this.spare) + PORTION_BYTES;
       const { granted, overQuota } = await this.#call({ bytes: wanted, needed, ...(mayOverdraw && { mayOverdraw }) });
-      this.isShort = granted - needed < AHEAD_MIN_BYTES;
       this.#grantedUntil = Math.max(this.#grantedUntil, granted + settled);
       this.#lastSpare = Math.max(0, this.spare);
       // The write that asked may still wait for its other credit.

@@ -1,9 +1,11 @@
 /** A session's leases on byte ranges. */
+
 import { Serial } from "#common/async/serial.ts";
 import { discard } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { APPENDED_RECORD_MAX_BYTES, LEASE_MS, TAG_BYTES } from "#common/protocol/limits.ts";
 import type { FileRecords, KnownRegion, RequestOf } from "#common/protocol/messages.ts";
+import { RANGE_END } from "#common/protocol/model/byte-ranges.ts";
 import { regionKey } from "#common/protocol/model/record-keys.ts";
 import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
@@ -29,7 +31,9 @@ export function rangeHandlers(connection: ConnectionState): Pick<HandlerTable, R
       const granted = await ranges.lease(session, request, mayLease(session, ns));
       return await responses.run(async () => {
         if (fetch === undefined || (!granted.isWhole && granted.granted.length === 0)) return { response: granted };
-        return { response: { ...granted, file: await readFile(connection, ns, ino, fetch.known, isWrite) } };
+        // A reader takes the end from a writer that is about to extend the file again.
+        const expectsWrite = isWrite || request.range.end === RANGE_END;
+        return { response: { ...granted, file: await readFile(connection, ns, ino, fetch.known, expectsWrite) } };
       });
     },
     rangeGlimpse: async ({ ns, ino }) => {
@@ -58,11 +62,11 @@ async function readFile(
   ns: string,
   ino: number,
   known: KnownRegion | null,
-  isWrite = false,
+  expectsWrite = false,
 ): Promise<FileRecords> {
   const { shard, leases } = tenant.namespace(ns);
   // The next writer would have to recall a new lease as well.
-  const lease = (): boolean => (isWrite ? leases.holds(session, ino) : mayLease(session, ns)) && leases.grant(session, ino);
+  const lease = (): boolean => (expectsWrite ? leases.holds(session, ino) : mayLease(session, ns)) && leases.grant(session, ino);
   const inode = await then(shard.inode(ino, 0), (found) => ({ ...found, leased: lease() }));
   // After the attributes: a client detects any record that is newer than they are, but not every older one.
   const [record] = (known && (await shard.get([regionKey(ino, known.region)], APPENDED_RECORD_MAX_BYTES))) ?? [];
