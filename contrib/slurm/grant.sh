@@ -146,13 +146,15 @@ new_grant() {
 }
 
 login() {
-  local user namespaces grant
+  local user namespaces grant options=()
   [[ ${SUDO_UID:-} =~ ^[0-9]+$ ]] || fail "grant.sh --login must be run by sudo; see docs/operate/SLURM-SETUP.md"
   user=$(getent passwd "$SUDO_UID" | cut -d : -f 1) || fail "uid $SUDO_UID has no user on this host"
   [ -n "$KISEKI_TENANT" ] || fail "$CONF: KISEKI_TENANT is not set, and a login has no account"
   choose_namespaces "$user" ''
   [ -n "$namespaces" ] || fail "user $user has no namespace in tenant $KISEKI_TENANT; ask the administrator"
-  new_grant "$user" login "$GRANT_LOGIN_LIFETIME"
+  # kiseki refuses this option without a writable namespace.
+  [[ ! ,$namespaces, =~ ,[^,:@]+(:rw)?, ]] || options=(--snapshots)
+  new_grant "$user" login "$GRANT_LOGIN_LIFETIME" "${options[@]}"
   printf '%s\n' "$grant"
 }
 

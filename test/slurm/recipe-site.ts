@@ -9,6 +9,7 @@ import { SITE_CONF, SlurmCluster } from "./cluster.ts";
 
 /** This is in the cluster's own network. A connection to it also has it as its source. */
 const LOGIN_ADDRESS = "10.0.0.5";
+const NODE_NAMES = "'127.0.0.1 n1' '127.0.0.2 n2' '127.0.0.3 n3'";
 const ON_LOGIN_NODE = 'nsenter --target "$(< /run/login1.pid)" --mount --uts';
 
 const START_SSHD = `rm -f /etc/ssh/ssh_host_* /etc/ssh/{shosts.equiv,ssh_known_hosts} /etc/ssh/ssh{,d}_config.d/*
@@ -17,7 +18,7 @@ const START_SSHD = `rm -f /etc/ssh/ssh_host_* /etc/ssh/{shosts.equiv,ssh_known_h
 const RELOAD_SSHD = `listened() { grep -c 'Server listening on 0.0.0.0' /run/test/sshd.log; }
   before=$(listened); kill -HUP "$(< /run/sshd.pid)"; until (($(listened) > before)); do sleep 0.1; done`;
 const START_LOGIN_NODE = `ip address add ${LOGIN_ADDRESS} dev lo; echo ${LOGIN_ADDRESS} login1 >> /etc/hosts
-  printf '%s\\n' '127.0.0.1 localhost compute1 n1 n2 n3' '${LOGIN_ADDRESS} login1 head' > /run/login1.hosts
+  printf '%s\\n' '127.0.0.1 localhost compute1' ${NODE_NAMES} '${LOGIN_ADDRESS} login1 head' > /run/login1.hosts
   unshare --mount --uts sh -ec 'hostname login1; mount --bind /run/login1.hosts /etc/hosts
     mount -t tmpfs -o mode=755 tmpfs /etc/kiseki; mount -t tmpfs tmpfs /tmp
     echo $$ > /run/login1.new; mv /run/login1.new /run/login1.pid; exec sleep infinity' &> /run/test/login1.log &
@@ -30,10 +31,14 @@ export class RecipeSite {
     this.slurm = slurm;
   }
 
-  /** Follows the page, and checks the output that it shows. */
-  static async start(): Promise<RecipeSite> {
+  /** Follows the page, and checks the output that it shows. `startNodes` replaces the single storage node: see storage-cluster.ts. */
+  static async start(startNodes?: (slurm: SlurmCluster) => Promise<void>): Promise<RecipeSite> {
     // Slurm has the page's slurm.conf from its start.
-    const slurm = await SlurmCluster.start(SITE_CONF);
+    const slurm = await SlurmCluster.start(SITE_CONF, { hasStorageNode: startNodes === undefined });
+    if (startNodes !== undefined) {
+      await startNodes(slurm);
+      await slurm.ok("ln -s site/node1 /run/storage; kiseki tenant create acme --ca /run/storage/pki --out /etc/kiseki/acme.json");
+    }
     const site = new RecipeSite(slurm);
     const asRoot: Shell[] = [(script) => slurm.root(`cd /srv/admin\n${script}`)];
     const asAlice: Shell[] = [(script) => site.run("alice", script)];
@@ -48,7 +53,8 @@ export class RecipeSite {
       },
       instructions: {
         "Storage nodes, here": () =>
-          slurm.ok(`echo 127.0.0.1 n1 n2 n3 head >> /etc/hosts; rm -rf /var/lib/kiseki{,-grants}; ln -s /run/storage /var/lib/kiseki
+          slurm.ok(`printf '%s\\n' '127.0.0.1 head' ${NODE_NAMES} >> /etc/hosts
+            rm -rf /var/lib/kiseki{,-grants}; ln -s /run/storage /var/lib/kiseki
             mkdir -p /srv/admin; mv /etc/kiseki/acme.json /srv/admin`),
         "needs an SSH server": () => slurm.ok(START_SSHD),
         "A login node, here": () => slurm.ok(START_LOGIN_NODE),

@@ -34,6 +34,8 @@ test("the recipe for Slurm runs as printed, and its job reads a kept snapshot wi
   expect(await slurm.ok("cat ~alice/job.out")).toBe("3000000");
   const grants = await slurm.ok("kiseki tenant grants acme --ca /var/lib/kiseki/pki --json | grep alice@compute1:job-1");
   expect(JSON.parse(grants)).toMatchObject({ revoked: true });
+  const maySnapshot = await slurm.ok("kiseki tenant grants acme --ca /var/lib/kiseki/pki | grep -e --snapshots | cut -f 4 | sort -u");
+  expect(maySnapshot).toBe("alice@login");
   expect(await slurm.asUser("find /etc/kiseki -type f -readable | sort", "alice")).toBe(
     ["config.toml", "grants-key.pub", "grants.conf"].map((name) => `/etc/kiseki/${name}`).join("\n"),
   );

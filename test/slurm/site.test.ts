@@ -1,4 +1,3 @@
-// @needs etcd, curl
 /**
  * Follows training jobs through a site as the manual recommends it: a cluster on S3, Slurm with the shipped settings, a grant for each job,
  * kept pools, and two ordinary users on one machine. Nobody but root has the tenant's credentials.
@@ -13,11 +12,10 @@ import { sampleOf } from "../support/monitoring/metrics.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { isOfSlowMachine } from "../support/warnings/kinds.ts";
 import { BLOCKS, CONF, CONNECTION, INSTALL, INSTALL_ISSUER, SITE_CONF, SlurmCluster, TO_ISSUER } from "./cluster.ts";
+import { NODES, startStorage } from "./storage-cluster.ts";
 
 const script = (name: string): string => BLOCKS.find((block) => block.name === name)?.code ?? "";
 
-const NODES = [1, 2, 3];
-const S3_PORT = 9000;
 /** Samples of the size of ImageNet's. */
 const [SAMPLES, SAMPLE_BYTES] = [200, 110_000];
 const DATASET_BYTES = SAMPLES * SAMPLE_BYTES;
@@ -44,23 +42,6 @@ let datasetHash: string;
 
 const asAdministrator = (commands: string): Promise<string> => slurm.ok(`export ${CONNECTION}\n${commands}`);
 
-/** Starts etcd and the nodes. Two cores would give a node no chunk server. */
-async function startStorage(): Promise<void> {
-  await slurm.forward(S3_PORT, Number(new URL(s3.endpoint).port));
-  const keys = Object.entries(s3.environment).map(([name, value]) => `${name}=${value}`);
-  await slurm.ok(`export ${keys.join(" ")}; mkdir /run/site; cd /run/site
-    etcd --data-dir etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
-      --listen-peer-urls http://127.0.0.1:2380 &> etcd.out &
-    until curl --fail --silent http://127.0.0.1:2379/health; do sleep 0.1; done
-    kiseki cluster init --etcd http://127.0.0.1:2379 --chunks s3://${s3.bucket}/site --s3-endpoint http://127.0.0.1:${S3_PORT} \
-      --lease 60s --out cluster.json
-    for n in ${NODES.join(" ")}; do
-      kiseki serve --cluster cluster.json --node-id node$n --data-dir node$n --listen 127.0.0.$n:9100 --http 127.0.0.$n:9400 \
-        --chunk-servers 1 &> node$n.log &
-    done`);
-  await slurm.until(NODES.map((n) => `test -e /run/site/node${n}/listen`).join(" && "));
-}
-
 /** Installs the shipped settings, and changes only the site's names and the way to the issuer, which setup.test.ts covers. */
 async function configureSlurm(): Promise<void> {
   await slurm.ok("install -m 755 /dev/stdin /usr/local/bin/to-issuer", TO_ISSUER);
@@ -74,7 +55,7 @@ async function configureSlurm(): Promise<void> {
 
 beforeAll(async () => {
   [s3, slurm] = await Promise.all([TestS3.start(), SlurmCluster.start(SITE_CONF, { hasStorageNode: false })]);
-  await startStorage();
+  await startStorage(slurm, s3);
   await configureSlurm();
   await asAdministrator(`ca='--ca /run/site/node1/pki'
     kiseki tenant create acme $ca --out /etc/kiseki/acme.json
