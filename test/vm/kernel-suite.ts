@@ -75,6 +75,17 @@ describe("page cache", () => {
     expect(await bash(script)).toBe(`${a.path}/first\n`);
   });
 
+  test("two mounts take turns at a mapped counter without msync", async () => {
+    const program = `
+import mmap, os, sys
+with open(sys.argv[1] + "/counter", "wb") as file: file.write(bytes(30_000))
+files = [os.open(mount + "/counter", os.O_RDWR) for mount in sys.argv[1:]]
+mappings = [mmap.mmap(file, 0) for file in files]
+for turn in range(20): mappings[turn % 2][20_000] += 1
+print(os.pread(files[0], 1, 20_000)[0])`;
+    expect(await python(program)).toBe("20\n");
+  });
+
   test("SQLite works in WAL mode, with a second connection that reads", async () => {
     const program = `
 import sqlite3, sys
