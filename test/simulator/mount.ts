@@ -170,7 +170,7 @@ export class Mount {
       dead.lockAgain(opened.locks, opened.filesystem);
     }
     // Only the commands of the trash are sent, and they need no view of the mount.
-    this.commands.set(opened.filesystem, userCommands(opened.filesystem, {} as MountView, this.config));
+    this.commands.set(opened.filesystem, userCommands(opened, {} as MountView, this.config));
     opened.attach(NO_CACHE);
     if (this.hasGrant) opened.client.renewal.start();
     return opened;
