@@ -59,13 +59,15 @@ test.each([
   ["a tenant's bytes", { bytes: 10 * MIB }],
   ["a tenant's inodes", { inodes: 10 }],
 ])("[QUOTA-5] %s that a killed mount keeps are shown, and given to the next writer after a minute", async (_name, limit) => {
-  await killAndDelete(limit, DORMANT_AFTER_MS);
+  // After a whole minute, a sweep could free the files before they are counted.
+  await killAndDelete(limit, DORMANT_AFTER_MS / 2);
   const quota = () => fetchQuota(next.opened.client.node, tenant);
   const before = await quota();
   for (const { unreachable } of [before, ...(before.perNamespace ?? [])]) {
     expect(unreachable?.inodes).toBe(FILES);
     expect(unreachable?.bytes).toBeWithin(FILES * FILE_BYTES, 1.01 * FILES * FILE_BYTES);
   }
+  session.lastHeardMs -= DORMANT_AFTER_MS / 2;
   expect(await outcomeOf(save(next, "new"))).toBe("ok");
   expect((await quota()).unreachable).toBeUndefined();
 });
