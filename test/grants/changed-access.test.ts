@@ -1,6 +1,7 @@
 /** Running mounts whose credentials command gives them more or less access. */
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, readdirSync, renameSync, writeFileSync } from "node:fs";
+import { open } from "node:fs/promises";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
@@ -83,6 +84,24 @@ test("[CRED-16] after a revocation, a narrower grant keeps the open files of the
     expect(await stored(path)).toBe(`${path}\n`);
   }
   await runOk(KISEKI, ["umount", mount.path]);
+});
+
+test("[CRED-16] fsync reports the buffered writes that are lost with their namespace", async () => {
+  const { mount, file } = await mountWith(await newGrant(node, "stays,goes"));
+  const old = serialIn(file);
+  renameSync(await newGrant(node, "stays"), file);
+  const handle = await open(join(mount.path, "goes/buffered"), "w");
+  await handle.sync();
+  await handle.write("text");
+  await revoke(node, old);
+  await mount.untilUsing(serialIn(file));
+  // On a slow machine, the background flush can precede the revocation.
+  const isStored = (await stored("goes/buffered")) === "text";
+  if (!isStored) await until(() => mount.log().includes("commit: gone from the storage node"));
+  const [synced] = await Promise.allSettled([handle.sync()]);
+  await Promise.allSettled([handle.close()]);
+  await run(KISEKI, ["umount", "--force", mount.path]);
+  expect(isStored || synced.status === "rejected").toBe(true);
 });
 
 longTest("[CRED-16] a mount announces a narrower grant, and changes to it at the expiry or by a live upgrade", async () => {

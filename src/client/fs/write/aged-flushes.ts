@@ -3,6 +3,7 @@ import type { Logger } from "#common/log.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";
+import { isGoneFromNode } from "../shard/node-calls.ts";
 import type { WriteSpace } from "../space/write-space.ts";
 import { WritesDiscardedError } from "./flush.ts";
 import { FlushQueue } from "./flush-queue.ts";
@@ -18,6 +19,7 @@ interface Writer {
   flush(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
   untrack(inode: Inode): void;
   discard(inode: Inode): void;
+  lose(inode: Inode): void;
 }
 
 export class AgedFlushes {
@@ -46,8 +48,10 @@ export class AgedFlushes {
     if (!isDue(inode)) return;
     await this.#writer.flush(namespace, inode, false).catch((error) => {
       if (error instanceof WritesDiscardedError) return;
+      // A namespace also looks deleted to a grant that omits it. Its files then still exist, so fsync must report the loss.
+      if (isGoneFromNode(error)) this.#writer.lose(inode);
       // Another mount has deleted the file, so the data is unreachable.
-      if (isStale(error)) this.#writer.discard(inode);
+      else if (isStale(error)) this.#writer.discard(inode);
       const code = error instanceof FsError ? error.code : "";
       if (performance.now() - (this.#warnedAtMs.get(code) ?? Number.NEGATIVE_INFINITY) < FAILURE_LOG_MS) return;
       this.#warnedAtMs.set(code, performance.now());
