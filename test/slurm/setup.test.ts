@@ -93,7 +93,7 @@ test("a group without its namespace costs a login or a job only a warning, and a
 });
 
 test("[CRED-16] a login's mount renews its grant, reports a new project, and loses only the one that its user has left", async () => {
-  const revoke = "kiseki tenant revoke acme --label 'alice@*'";
+  const revoke = "kiseki tenant revoke acme --user alice";
   const until = (script: string) => site.slurm.untilTrue(script, async () => (await site.run("alice", script)).status === 0);
   await site.administer(
     `groupadd --users alice proj-optics; kiseki namespace create optics --owner root:proj-optics --mode 2770; ${revoke}`,
