@@ -95,10 +95,12 @@ for name, data, sync in (("large", os.urandom(8 << 20), True), ("twice", os.uran
 
 test("[SPACE-2] a deleted file stays intact while it is open, and is freed when it is closed", async () => {
   const program = `
-import os, sys
+import mmap, os, sys
 fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 os.unlink(sys.argv[1])
-data = os.urandom(96 << 20)
+# The kernel splits a write from unaligned memory, and a deleted file's incomplete last chunk is never uploaded.
+data = memoryview(mmap.mmap(-1, 96 << 20))
+data[:] = os.urandom(96 << 20)
 for i in range(96): os.pwrite(fd, data[i << 20:(i + 1) << 20], i << 20)
 print("written", flush=True)
 sys.stdin.readline()
