@@ -28,6 +28,14 @@ test("files that have changed cause no renewal", () => {
   expect(renewals(reclaimed, files)).toEqual([]);
 });
 
+test("leases that a walk reclaims again just after their renewal are not renewed", () => {
+  const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(320)];
+  reclaimed.recalled(files, true);
+  expect(renewals(reclaimed, files)).toHaveLength(1);
+  reclaimed.recalled(files, true);
+  expect(renewals(reclaimed, files)).toEqual([]);
+});
+
 test("a renewal waits until the misses find no more changes", () => {
   const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(320)];
   reclaimed.recalled(files, true);

@@ -12,6 +12,8 @@ import type { Inode } from "./inode.ts";
 const MISSES_MIN = 2;
 /** A miss costs about as much as this many entries of a renewal. */
 const FILES_PER_MISS = 32;
+/** Leases that are reclaimed again within this time of their renewal go to a real walk, which a fast reader has only overtaken. */
+const RENEWAL_PAUSE_MS = 10_000;
 
 interface Siblings {
   readonly dir: Inode;
@@ -22,6 +24,8 @@ interface Siblings {
 
 export class ReclaimedFiles {
   readonly #siblings = new WeakMap<Inode, Siblings>();
+  /** The performance.now() of each directory's last renewal. */
+  readonly #renewedAtMs = new WeakMap<Inode, number>();
 
   /** Records the inodes of one recall. `isReclaim`: they have not changed. */
   recalled(inodes: readonly Inode[], isReclaim: boolean): void {
@@ -43,6 +47,8 @@ export class ReclaimedFiles {
     this.#siblings.delete(inode);
     siblings.missCount = hasChanged ? 0 : siblings.missCount + 1;
     if (siblings.missCount < Math.max(MISSES_MIN, siblings.names.length / FILES_PER_MISS)) return null;
+    if (performance.now() - (this.#renewedAtMs.get(siblings.dir) ?? Number.NEGATIVE_INFINITY) < RENEWAL_PAUSE_MS) return null;
+    this.#renewedAtMs.set(siblings.dir, performance.now());
     const pages = Iterator.from(siblings.names.splice(0)).chunks(GET_KEYS_MAX);
     // After a failure each file is fetched when it is used.
     return Promise.all(pages.map((names) => cacheNames(siblings.dir, names))).catch(discard);
