@@ -128,9 +128,9 @@ test("[QUOTA-8] kiseki run reports writes that a quota has refused, however the 
   await create("small", "--bytes", "4M", "--inodes", "20");
   const grant = await grantFor("--namespace", "small");
   const program = join(tempDirectory("program-"), "mapped.py");
-  // No call fails before the mapped pages are written back. The final flush reports that.
-  const lines = ["import mmap, os", "with open('f', 'w+b') as f:", "  f.truncate(8 << 20)", "  m = mmap.mmap(f.fileno(), 0)"];
-  writeFileSync(program, [...lines, "  m.write(os.urandom(8 << 20))", "  m.close()"].join("\n"));
+  // No call fails: the refusal of a page fault raises SIGBUS.
+  const lines = ["import mmap, os", "with open('f', 'w+b') as f:", "  f.truncate(16 << 20)", "  m = mmap.mmap(f.fileno(), 0)"];
+  writeFileSync(program, [...lines, "  m.write(os.urandom(16 << 20))", "  m.close()"].join("\n"));
   const job = async (script: string) => {
     const path = mountpoint();
     const options = ["--data-addr", node.addr, "--credentials", grant, "--log-file", `${path}.log`, ...ownCacheArguments()];
@@ -143,6 +143,5 @@ test("[QUOTA-8] kiseki run reports writes that a quota has refused, however the 
   expect(await job("head -c 8M /dev/urandom > f")).toEqual({ status: 1, stderr });
   expect(await job("cksum f; exit 3")).toEqual({ status: 3, stderr: "" });
   expect(await job("rm f; touch $(seq 30); rm *")).toEqual({ status: 0, stderr });
-  const late = await job(`python3 ${program}`);
-  expect([late.status, late.stderr.startsWith(stderr)]).toEqual([125, true]);
+  expect(await job(`python3 ${program}`)).toEqual({ status: 135, stderr });
 });

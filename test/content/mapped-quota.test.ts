@@ -42,13 +42,13 @@ beforeAll(async () => {
 afterAll(cleanUp);
 beforeEach(() => allowWarnings("EDQUOT"));
 
-async function limitCommand(tenant: string, ...scope: string[]): Promise<string[]> {
+async function limitCommand(tenant: string, bytes = "8M", ...scope: string[]): Promise<string[]> {
   await node.credentials(tenant);
-  return [KISEKI, "tenant", "limit", tenant, ...scope, "--bytes", "8M", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")];
+  return [KISEKI, "tenant", "limit", tenant, ...scope, "--bytes", bytes, "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")];
 }
 
-async function limit(tenant: string, ...scope: string[]): Promise<void> {
-  const [program, ...args] = await limitCommand(tenant, ...scope);
+async function limit(tenant: string, bytes = "8M", ...scope: string[]): Promise<void> {
+  const [program, ...args] = await limitCommand(tenant, bytes, ...scope);
   await runOk(program, args);
 }
 
@@ -64,7 +64,7 @@ async function lostPages(tenant: string, name: string, pages: string): Promise<n
 
 test("[MAP-5] a user's mapping gets SIGBUS at its namespace's quota, and keeps every earlier store", async () => {
   const job = await JobMounts.prepare("user", node);
-  await limit("t", "--namespace", "default");
+  await limit("t", "8M", "--namespace", "default");
   const { path } = await job.mount(node.addr);
   const code = py`
     fd = create("array", 24 * MIB); print(*store(fd, 24 * MIB)); os.fsync(fd)
@@ -96,13 +96,13 @@ test("[MAP-5] at a full quota, holes can be read, and stored data can be overwri
   await limit("full");
   await using mount = await TestMount.mount(node, { tenant: "full" });
   const code = py`
-    data, sparse = create("data", 0), create("sparse", 24 * MIB); os.write(data, os.urandom(2 * MIB)); os.fsync(data); fill()
+    data, sparse = create("data", 0), create("sparse", 24 * MIB); os.write(data, os.urandom(MIB // 2)); os.fsync(data); fill()
     reader = os.open("sparse", os.O_RDONLY)
     print(reads_zeros(sparse, 24 * MIB), reads_zeros(reader, 4 * MIB), any(mmap.mmap(reader, 6 * MIB, prot=mmap.PROT_READ)[4 * MIB:]))
-    print(*store(data, 2 * MIB), store(sparse, 24 * MIB)[0]); os.fsync(data); os.fsync(sparse)
+    print(*store(data, MIB // 2), store(sparse, 24 * MIB)[0]); os.fsync(data); os.fsync(sparse)
   `;
-  expect(await python(mount, code)).toBe("True True False\nexit 512 SIGBUS\n");
-  expect(await lostPages("full", "data", "512")).toBe(0);
+  expect(await python(mount, code)).toBe("True True False\nexit 128 SIGBUS\n");
+  expect(await lostPages("full", "data", "128")).toBe(0);
 });
 
 test("[MAP-6] pages that a mapping only loads show no blocks, and give their space back", async () => {
@@ -123,15 +123,15 @@ test("[MAP-6] pages that a mapping only loads show no blocks, and give their spa
 });
 
 test("[MAP-6] stores that are not written back yet keep their space from another mount", async () => {
-  await limit("raced");
+  await limit("raced", "16M");
   await using mount = await TestMount.mount(node, { tenant: "raced" });
   await using other = await TestMount.mount(node, { tenant: "raced" });
   const code = py`
-    os.close(create("filler", 0)); fd = create("array", 7 * MIB); mapping = mmap.mmap(fd, 0); mapping[:] = b"".join(page("array", index) for index in range(1792))
-    os.chdir(sys.argv[2]); fill(); print(os.stat("filler").st_size < MIB); mapping.flush()
+    os.close(create("filler", 0)); fd = create("array", 11 * MIB); mapping = mmap.mmap(fd, 0); mapping[:] = b"".join(page("array", index) for index in range(2816))
+    os.chdir(sys.argv[2]); fill(); print(os.stat("filler").st_size < 5 * MIB); mapping.flush()
   `;
   expect(await python(mount, code, other.path)).toBe("True\n");
-  expect(await lostPages("raced", "array", "1792")).toBe(0);
+  expect(await lostPages("raced", "array", "2816")).toBe(0);
 });
 
 test("[MAP-5] many small arrays end with SIGBUS, and none is lost once there is space again", async () => {
@@ -143,7 +143,7 @@ test("[MAP-5] many small arrays end with SIGBUS, and none is lost once there is 
     print(stored, flush=True); subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
     for fd in files: os.fsync(fd)
   `;
-  const stored = Number(await python(mount, code, ...(await limitCommand("many")).map((word) => (word === "8M" ? "1G" : word))));
+  const stored = Number(await python(mount, code, ...(await limitCommand("many", "1G"))));
   expect(stored).toBeWithin(1, 20);
   for (const index of [0, stored - 1]) expect(await lostPages("many", `array${index}`, "256")).toBe(0);
 });
@@ -176,7 +176,7 @@ test("[MAP-5] scattered stores that fit get no SIGBUS, and loads take no space f
 });
 
 test("[MAP-5] overwriting a snapshot's data ends with SIGBUS before the stores outgrow the write buffer", async () => {
-  const raise = (await limitCommand("kept")).map((word) => (word === "8M" ? "1G" : word));
+  const raise = await limitCommand("kept", "1G");
   await using mount = await TestMount.mount(node, { tenant: "kept", hasTenantKey: true, args: ["-o", "cache_l1_max=32M"] });
   await python(mount, 'fd = create("array", 0); os.write(fd, os.urandom(40 * MIB)); os.fsync(fd)');
   await runOk(KISEKI, ["snapshot", "create", mount.path, "before"]);
