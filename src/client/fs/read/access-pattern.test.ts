@@ -73,8 +73,8 @@ test.each([1, 8])("8 threads that take turns in any order are read ahead of toge
   expect(all.at(-1).forecast.pass.runs).toMatchObject([{ start: 0, end: 50 * MIB }]);
 });
 
-test("two adjacent page faults are no stream, but three are", () => {
-  expect(classes([0, 500, 100, 101, 102])).toBe("stream random random random stream");
+test("after a seek, two reads and the kernel's read-ahead are no stream, but three are", () => {
+  expect(classes([0, 500, 100, 101, 102, 103, 104])).toBe("stream random random random random random stream");
 });
 
 test("a second pass is a stream again, and samples after it are none", () => {
