@@ -168,6 +168,44 @@ const PATTERNS: Record<string, Pattern> = {
     `,
     atMost: { mib: 18 },
   },
+  "reading one member of 1 MiB from each of 4 archives": {
+    prepare: "fill(here, 4, 40 << 20)",
+    work: py`
+      for i in range(4):
+          at = (5 << 20) + 512
+          assert os.pread(os.open(f"{there}/{i}", os.O_RDONLY), 1 << 20, at) == content(i, 40 << 20)[at:at + (1 << 20)]
+    `,
+    atMost: { mib: 24 },
+  },
+  "appending 100 lines to an earlier job's log, and rewriting its status file 100 times": {
+    prepare: 'put(f"{here}/log", b""); put(f"{here}/status")',
+    work: py`
+      # The node lets nobody buffer changes of a file for a second after it has changed hands.
+      put(f"{there}/log", b""); put(f"{there}/status"); time.sleep(1.5)
+      for step in range(100):
+          with open(f"{there}/log", "ab") as log: log.write(b".")
+      for step in range(100): put(f"{there}/status", b"%d" % step)
+      assert (get(f"{here}/log"), get(f"{here}/status")) == (100 * b".", b"99")
+    `,
+    atMost: { commits: 50 },
+  },
+  "taking the first of 9,000 jobs on two mounts in turn, six times": {
+    prepare: "fill(here, 9000, 0)",
+    work: py`
+      for turn in range(6):
+          with os.scandir(MOUNTS[turn % 2]) as jobs: job = next(jobs).path
+          os.unlink(job)
+    `,
+    atMost: { mib: 4 },
+  },
+  "renaming each of 5,000 files while listing them": {
+    prepare: "fill(here, 5000, 0)",
+    work: py`
+      for job in os.scandir(there): assert "." not in job.name; os.rename(job.path, f"{job.path}.done")
+      assert sum(name.endswith(".done") for name in os.listdir(there)) == 5000
+    `,
+    atMost: { requests: 300 },
+  },
   "reading 64 MiB after the headers of 120 other files": {
     prepare: py`
       put(f"{here}/weights", content("weights", 64 << 20)); fill(here, 120, 100)

@@ -49,6 +49,8 @@ export class Directory {
   isFollowed = false;
   /** A listing in progress that others may wait for. */
   listing: Promise<void> | null = null;
+  /** For each readdir that has only its first page, the names that this mount has added since. */
+  additions: Set<Name>[] | null = null;
   /** The node recalls the entries before it responds to another mount's change. */
   isLeased = false;
   /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
@@ -158,6 +160,7 @@ export class Directory {
   apply(name: Name, entry: DirectoryEntry | null): void {
     this.changes++;
     this.lastOwnChange = "entry";
+    if (this.additions !== null && entry !== null && this.find(name)?.number === 0) for (const names of this.additions) names.add(name);
     this.#put(name, entry);
   }
 
