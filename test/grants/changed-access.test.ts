@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, declareFault, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
+import { activityOf } from "../support/mount/request-counts.ts";
 import { GrantMount, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
 afterAll(cleanUp);
@@ -97,7 +98,8 @@ test("[CRED-16] fsync reports the buffered writes that are lost with their names
   await mount.untilUsing(serialIn(file));
   // On a slow machine, the background flush can precede the revocation.
   const isStored = (await stored("goes/buffered")) === "text";
-  if (!isStored) await until(() => mount.log().includes("commit: gone from the storage node"));
+  if (!isStored)
+    await until(async () => (await activityOf(mount.path)).dirty.files === 0 && mount.log().includes("gone from the storage node"));
   const [synced] = await Promise.allSettled([handle.sync()]);
   await Promise.allSettled([handle.close()]);
   await run(KISEKI, ["umount", "--force", mount.path]);
