@@ -1,5 +1,6 @@
 /** The requests and bytes of common patterns. A request costs almost nothing on the loopback, so the benchmarks would hide a rise. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { release } from "node:os";
 import { MIB } from "#common/protocol/limits.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, TestNode } from "../support/harness.ts";
@@ -9,6 +10,8 @@ import { DelayRelay } from "../support/node/delay-relay.ts";
 import { py } from "../support/posix/posix.ts";
 
 const MOUNTS = 4;
+/** Linux 6.18 splits the reads of an ordinary user's mount at its read-ahead, which only root can raise. Linux 7.3 does not. */
+const SPLITS_USERS_READS = Bun.semver.order(release().split("-")[0], "7.3.0") < 0;
 /** Timers and connections cause these requests. */
 const PERIODIC = "hello|ping|nodeTime|keyList|namespaceList|policy|credit|namespaceCredit";
 
@@ -45,6 +48,8 @@ interface Pattern {
   readonly work: string;
   /** The limits on the node's requests, on the uploads and commits among them, and on the traffic. */
   readonly atMost: { requests?: number; uploads?: number; commits?: number; mib?: number };
+  /** Replaces that limit where the kernel splits a large read into requests of 128 KiB. */
+  readonly requestsIfSplit?: number;
 }
 
 /** Another mount keeps rewriting files in the directory, and this one follows them. */
@@ -224,6 +229,7 @@ const PATTERNS: Record<string, Pattern> = {
       for at in [group * 3 * column + 4 for group in (3, 0, 5, 1, 7, 4, 2, 6)]: assert os.pread(file, column, at) == data[at:at + column]
     `,
     atMost: { requests: 44, mib: 54 },
+    requestsIfSplit: 200,
   },
 };
 
@@ -256,7 +262,10 @@ describe.each(MOUNT_KINDS)("on mounts of the kind %s", (kind) => {
   });
   afterAll(cleanUp);
 
-  test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, { prepare = "", compacts, work, atMost }) => {
+  test.each(Object.entries(PATTERNS))("%s stays within its bounds", async (_, pattern) => {
+    const { prepare = "", compacts, work, requestsIfSplit } = pattern;
+    const isSplit = kind === "user" && SPLITS_USERS_READS && requestsIfSplit !== undefined;
+    const atMost = { ...pattern.atMost, ...(isSplit && { requests: requestsIfSplit }) };
     const name = `${Bun.hash(work)}${prepare.length}`;
     const directories = [job.account.home, ...mounts.map(({ path }) => path)].map((top) => `${top}/${name}`);
     const run = (code: string): Promise<string> =>
