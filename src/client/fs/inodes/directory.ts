@@ -51,6 +51,8 @@ export class Directory {
   listing: Promise<void> | null = null;
   /** For each readdir that has only its first page, the names that this mount has added since. */
   additions: Set<Name>[] | null = null;
+  /** Whether such a readdir would list the directory next, and no lookup has done that for it yet. */
+  isListingDue = false;
   /** The node recalls the entries before it responds to another mount's change. */
   isLeased = false;
   /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
