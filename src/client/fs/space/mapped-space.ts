@@ -23,8 +23,6 @@ import type { WriteSpace } from "./write-space.ts";
 
 /** Half of the smallest overdraft, and four of the largest READs: one instruction can need several pages at once. */
 const ALLOWANCE_BYTES = 4 * MIB;
-/** The most data that a file caches beyond the free space. Stores into all of it still fit into half of the default write buffer. */
-const UNCHECKED_MAX_BYTES = 64 * MIB;
 /** The most credit for one file's pages. The kernel writes a longer run of stores back while it grows. */
 const HELD_MAX_BYTES = 256 * MIB;
 /** An idle file's pages are dropped after this time, by which the kernel has written them back in batches. A drop writes single pages. */
@@ -146,7 +144,7 @@ export class MappedSpace {
     }
   }
 
-  /** Drops the file's pages if overwriting them could fill the free space. That happens more rarely while it reveals no store. */
+  /** Drops the file's pages if overwriting them could fill the free space. That happens ever more rarely while it reveals no store. */
   async #checkFreeSpace(inode: Inode, file: MappedFile): Promise<void> {
     const { namespace, writebacks } = file;
     await namespace.unlessOutage(() => namespace.shard.noteSpace());
@@ -157,7 +155,7 @@ export class MappedSpace {
     }
     file.span = WHOLE_FILE;
     await this.#drop(inode, file);
-    file.checkAtBytes = file.writebacks > writebacks ? ALLOWANCE_BYTES : Math.min(2 * file.checkAtBytes, UNCHECKED_MAX_BYTES);
+    file.checkAtBytes = file.writebacks > writebacks ? ALLOWANCE_BYTES : 2 * file.checkAtBytes;
     file.dataBytes = 0;
   }
 
