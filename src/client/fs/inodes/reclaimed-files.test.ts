@@ -36,6 +36,15 @@ test("leases that a walk reclaims again just after their renewal are not renewed
   expect(renewals(reclaimed, files)).toEqual([]);
 });
 
+test("a reader that a walk follows causes no renewal", () => {
+  const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(320)];
+  reclaimed.recalled(files, true);
+  for (const some of Iterator.from(files).chunks(5)) {
+    expect(renewals(reclaimed, some)).toEqual([]);
+    reclaimed.recalled(some.slice(0, 1), false);
+  }
+});
+
 test("a renewal waits until the misses find no more changes", () => {
   const [reclaimed, files] = [new ReclaimedFiles(), directoryOf(320)];
   reclaimed.recalled(files, true);

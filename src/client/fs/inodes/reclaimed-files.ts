@@ -32,6 +32,9 @@ export class ReclaimedFiles {
     const byDirectory = new Map<Inode, Siblings>();
     for (const inode of inodes) {
       const dir = inode.namedIn;
+      // The walk is still running, behind a reader that has found this file unchanged.
+      const earlier = this.#siblings.get(inode);
+      if (earlier !== undefined) earlier.missCount = 0;
       this.#siblings.delete(inode);
       if (!isReclaim || dir === null || inode.isDirectory) continue;
       const siblings = byDirectory.getOrInsertComputed(dir, () => ({ dir, names: [], missCount: 0 }));
@@ -44,7 +47,7 @@ export class ReclaimedFiles {
   missed(inode: Inode, hasChanged: boolean, cacheNames: (dir: Inode, names: readonly Name[]) => Promise<void>): Promise<unknown> | null {
     const siblings = this.#siblings.get(inode);
     if (siblings === undefined || siblings.names.length === 0) return null;
-    this.#siblings.delete(inode);
+    if (hasChanged) this.#siblings.delete(inode);
     siblings.missCount = hasChanged ? 0 : siblings.missCount + 1;
     if (siblings.missCount < Math.max(MISSES_MIN, siblings.names.length / FILES_PER_MISS)) return null;
     if (performance.now() - (this.#renewedAtMs.get(siblings.dir) ?? Number.NEGATIVE_INFINITY) < RENEWAL_PAUSE_MS) return null;
