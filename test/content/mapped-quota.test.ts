@@ -3,6 +3,7 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { JobMounts } from "../support/mount/kinds.ts";
 import { py } from "../support/posix/posix.ts";
 
@@ -188,4 +189,23 @@ test("[MAP-5] overwriting a snapshot's data ends with SIGBUS before the stores o
   const [end, pages] = (await python(mount, code, ...raise)).split(/\s/);
   expect(end).toBe("SIGBUS");
   expect(await lostPages("kept", "array", pages)).toBe(0);
+});
+
+longTest("[MAP-5] overwriting an array that is cached already ends with SIGBUS too", async () => {
+  await using mount = await TestMount.mount(node, { tenant: "cached", hasTenantKey: true });
+  await python(mount, 'fd = create("array", 0)\nfor _ in range(400): os.write(fd, os.urandom(MIB))\nos.fsync(fd)');
+  await runOk(KISEKI, ["snapshot", "create", mount.path, "before"]);
+  await limit("cached");
+  const code = py`
+    # The default limit on changed pages grows with the machine's memory, and can exceed the write buffer.
+    device = os.stat(".").st_dev
+    with open(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/max_bytes", "w") as limit: limit.write(str(16 * MIB))
+    time.sleep(3.5); fd = os.open("array", os.O_RDWR)
+    for _ in range(4): mmap.mmap(fd, 0)[::PAGE]
+    print(*store(fd, 400 * MIB), flush=True)
+    subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL); os.fsync(fd)
+  `;
+  const [end, pages] = (await python(mount, code, ...(await limitCommand("cached", "2G")))).split(/\s/);
+  expect(end).toBe("SIGBUS");
+  expect(await lostPages("cached", "array", pages)).toBe(0);
 });

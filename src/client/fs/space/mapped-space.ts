@@ -31,6 +31,8 @@ const IDLE_MS = 40_000;
 const IDLE_IF_SHORT_MS = 2_000;
 /** An idle file keeps less credit than this, so that a small mapping keeps its pages. */
 const IDLE_KEPT_BYTES = MIB;
+/** The parts in which a file without space is dropped. A writer gets at most one part further than its changed pages. */
+const DROP_STEPS = 256;
 /** The least part of the overdraft that is requested. Each request follows a flush, so single pages would become single chunks. */
 const OVERDRAWN_MIN_BYTES = MIB;
 
@@ -195,6 +197,10 @@ export class MappedSpace {
     file.shortage = "stuck";
     file.allowance = 0;
     file.span = WHOLE_FILE;
+    // A drop waits at each changed page. From the end on, it reaches the cached pages ahead of a writer before that fills the buffer.
+    const stepBytes = Math.ceil(Number(inode.size) / DROP_STEPS);
+    for (let step = DROP_STEPS - 1; step > 0 && typeof inode.size === "number"; step--)
+      namespace.kernel?.invalidateRange(inode.ino, step * stepBytes, (step + 1) * stepBytes).catch(discard);
     void this.#drop(inode, file);
   }
 
