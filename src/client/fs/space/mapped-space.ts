@@ -14,7 +14,7 @@ import { MIB } from "#common/protocol/limits.ts";
 import { type ByteRange, hull, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
-import { isOutOfSpace } from "../posix/errno.ts";
+import { FsError, isOutOfSpace } from "../posix/errno.ts";
 import { REGION_BYTES, regionSpans } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { endOffsetOf, pagesWithin } from "../ranges/mapped-pages.ts";
@@ -91,7 +91,10 @@ export class MappedSpace {
     const holeBytes = this.#files.get(inode)?.shortage === "stuck" ? bytes : holeBytesIn(inode, read);
     if (holeBytes === 0 && inode.size <= ALLOWANCE_BYTES) return null;
     const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-    if (file.dataBytes > file.checkAtBytes) return file.inTurn(() => this.#checkFreeSpace(inode, file));
+    // A request for credit would first repeat the flush that keeps failing.
+    if (mayBeFault && file.shortage === "stuck" && inode.needsFlush && this.#space.isOverdrawn(namespace))
+      return Promise.reject(new FsError("EDQUOT", `inode ${inode.ino}: earlier stores into its mapping have found no space`));
+    if (holeBytes < bytes && file.dataBytes > file.checkAtBytes) return file.inTurn(() => this.#checkFreeSpace(inode, file));
     if (holeBytes > 0) {
       if (!this.#take(file, holeBytes)) return file.inTurn(() => this.#renew(inode, file, Math.max(ALLOWANCE_BYTES, bytes), mayBeFault));
       file.span = hull(file.span ?? read, read);
@@ -128,7 +131,8 @@ export class MappedSpace {
   async #renew(inode: Inode, file: MappedFile, bytes: number, mayBeFault: boolean): Promise<void> {
     const { namespace } = file;
     await namespace.unlessOutage(() => namespace.shard.noteSpace());
-    if (file.allowance !== null || !this.#mayHold(file)) await this.#drop(inode, file);
+    // A stuck file's drop can wait for space, and has nothing left to reveal.
+    if (file.shortage !== "stuck" && (file.allowance !== null || !this.#mayHold(file))) await this.#drop(inode, file);
     if (!this.#mayHold(file) && !this.#space.isOverdrawn(namespace)) {
       file.allowance = bytes;
       return;
@@ -194,14 +198,10 @@ export class MappedSpace {
     file.shortage ??= "overdraft";
     // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
     if (!(await lacksSpace(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)))) || inode.size <= ALLOWANCE_BYTES) return;
+    const wasStuck = file.shortage === "stuck";
     file.shortage = "stuck";
     file.allowance = 0;
-    file.span = WHOLE_FILE;
-    // A drop waits at each changed page. From the end on, it reaches the cached pages ahead of a writer before that fills the buffer.
-    const stepBytes = Math.ceil(Number(inode.size) / DROP_STEPS);
-    for (let step = DROP_STEPS - 1; step > 0 && typeof inode.size === "number"; step--)
-      namespace.kernel?.invalidateRange(inode.ino, step * stepBytes, (step + 1) * stepBytes).catch(discard);
-    void this.#drop(inode, file);
+    if (!wasStuck) dropFromEnd(namespace, inode).catch(discard);
   }
 
   /** Starts to free the credit of idle files. Call it regularly. */
@@ -240,6 +240,12 @@ export class MappedSpace {
     file.heldBytes -= bytes;
     this.#space.hold(file.namespace, -bytes);
   }
+}
+
+/** A drop waits at each changed page. From the end on, it first reaches the cached pages ahead of a writer, whose next fault then fails. */
+async function dropFromEnd({ kernel }: NamespaceCache, { ino, size }: Inode): Promise<void> {
+  const stepBytes = Math.ceil(Math.min(Number(size), Number.MAX_SAFE_INTEGER - DROP_STEPS) / DROP_STEPS);
+  for (let step = DROP_STEPS; step > 0; step--) await kernel?.invalidateRange(ino, (step - 1) * stepBytes, step * stepBytes);
 }
 
 /** Whether a request for credit is refused. The flush of the data reports any other failure. */
