@@ -54,13 +54,14 @@ class Mappings {
 }
 
 let node: TestNode;
+let tenant: Parameters<typeof LocalMount.start>[0];
 let mapper: LocalMount;
 let reader: LocalMount;
 let mappings: Mappings;
 
 beforeAll(async () => {
   node = await TestNode.start();
-  const tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
+  tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
   [mapper, reader] = [await LocalMount.start(tenant), await LocalMount.start(tenant)];
   mappings = new Mappings(mapper);
 }, TIMEOUT_MS);
@@ -85,6 +86,22 @@ test("[MAP-1] another mount's read gets a store, and the flush of its writeback 
   await mappings.store(file, "first");
   const recalls = nodeCounts.recalls.inode;
   expect([await startOf("plain"), mappings.has(file), nodeCounts.recalls.inode - recalls]).toEqual(["first.", false, 0]);
+});
+
+test("a process that is ending encrypts no report for its mapped pages, because its keys may be wiped", async () => {
+  await reader.put("ending", ".".repeat(2 * PAGE));
+  const ending = await LocalMount.start(tenant);
+  await new Mappings(ending).store(await ending.open("ending"), "x");
+  const reports = spyOn(ending.volume.namespace.shard, "encryptReport");
+  const getattr = async () => await reader.fs.getattr((await reader.stat("ending")).ino);
+  await getattr();
+  expect(reports).toHaveBeenCalled();
+  reports.mockClear();
+  const { client } = ending.opened;
+  const close = client.close.bind(client);
+  spyOn(client, "close").mockImplementation(() => getattr().then(close));
+  await ending.opened.close();
+  expect(reports).not.toHaveBeenCalled();
 });
 
 /** Makes the node refuse its next ranges, as it does at its limit. */

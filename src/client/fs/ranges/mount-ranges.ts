@@ -75,6 +75,7 @@ export class MountRanges {
   }
 
   close(): void {
+    this.#session.isClosed = true;
     this.#ticker.stop();
   }
 }
