@@ -233,6 +233,14 @@ test("[CRASH-4] a foreground mount's first process stays while others serve the 
   const child = Bun.spawn([KISEKI, "mount", path, ...args], { env: cleanEnvironment(), stdio: ["ignore", "ignore", "inherit"] });
   await until(() => isMounted(path) || child.exitCode !== null);
   for (let i = 0; i < 2; i++) await kill(path);
+  await runOk(KISEKI, ["mount", "--replace", path]);
+  await until(() => findRuntimeEntry(path)?.keeper != null, "the new supervisor");
+  // The first process looks twice a second whether the mount has ended.
+  const supervisor = findRuntimeEntry(path).keeper.pid;
+  process.kill(supervisor, "SIGSTOP");
+  process.kill(await pidOf(path), "SIGKILL");
+  await Bun.sleep(1_500);
+  process.kill(supervisor, "SIGCONT");
   await runOk("bash", ["-c", "echo written > file"], { cwd: path });
   expect(child.exitCode).toBe(null);
   child.kill("SIGTERM");
