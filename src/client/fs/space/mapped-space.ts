@@ -48,6 +48,8 @@ class MappedFile {
   filledMs = 0;
   /** Counts the writebacks. The first one proves that a mapping stores into the file. */
   writebacks = 0;
+  /** The offset of the last of them. */
+  lastWriteback: Offset = 0;
   /** Whether a writeback has needed the overdraft, or has found no space at all. In the second case, data counts like holes. */
   shortage: "overdraft" | "stuck" | null = null;
   /** The bytes other than holes that were cached since the last drop of all pages. */
@@ -182,10 +184,11 @@ export class MappedSpace {
   }
 
   /** Call it when a writeback arrives, which then pays for its pages itself. */
-  noteWriteback(inode: Inode, bytes: number): void {
+  noteWriteback(inode: Inode, offset: Offset, bytes: number): void {
     const file = this.#files.get(inode);
     if (file === undefined) return;
     file.writebacks++;
+    file.lastWriteback = offset;
     this.#free(file, Math.min(bytes, file.heldBytes));
   }
 
@@ -201,7 +204,7 @@ export class MappedSpace {
     const wasStuck = file.shortage === "stuck";
     file.shortage = "stuck";
     file.allowance = 0;
-    if (!wasStuck) dropFromEnd(namespace, inode).catch(discard);
+    if (!wasStuck) dropFromEnd(inode, file).catch(discard);
   }
 
   /** Starts to free the credit of idle files. Call it regularly. */
@@ -242,10 +245,14 @@ export class MappedSpace {
   }
 }
 
-/** A drop waits at each changed page. From the end on, it first reaches the cached pages ahead of a writer, whose next fault then fails. */
-async function dropFromEnd({ kernel }: NamespaceCache, { ino, size }: Inode): Promise<void> {
+/**
+ * Drops the cached pages ahead of a writer, whose next fault then fails. It stops at the changed pages: their writeback can wait for space,
+ * and the invalidations of all files would wait with it.
+ */
+async function dropFromEnd({ ino, size }: Inode, file: MappedFile): Promise<void> {
   const stepBytes = Math.ceil(Math.min(Number(size), Number.MAX_SAFE_INTEGER - DROP_STEPS) / DROP_STEPS);
-  for (let step = DROP_STEPS; step > 0; step--) await kernel?.invalidateRange(ino, (step - 1) * stepBytes, step * stepBytes);
+  for (let step = DROP_STEPS; step > 0 && step * stepBytes > file.lastWriteback; step--)
+    await file.namespace.kernel?.invalidateRange(ino, (step - 1) * stepBytes, step * stepBytes);
 }
 
 /** Whether a request for credit is refused. The flush of the data reports any other failure. */
