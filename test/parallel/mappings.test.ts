@@ -18,8 +18,8 @@ const PRELUDE = py`
   def counted(pattern):
       link = http.client.HTTPConnection("127.0.0.1", int(PORT)); link.request("GET", "/metrics")
       return sum(map(int, re.findall(f"(?m)^kiseki_node_{pattern}.* (.+)$", link.getresponse().read().decode())))
-  # A timer returns the ranges of earlier tests.
-  def range_requests(): return counted('request_duration_seconds_count.*operation="(?:range(?!Release)|inode)')
+  # Timers cause the operations "range", which scans records, and "rangeRelease".
+  def range_requests(): return counted('request_duration_seconds_count.*operation="(?:range(?:Lease|Flush|Glimpse|Claim)|inode)')
 `;
 
 describe.each([...MOUNT_KINDS])("on the mounts of a %s", (kind) => {
@@ -145,8 +145,7 @@ describe.each([...MOUNT_KINDS])("on the mounts of a %s", (kind) => {
           assert {*(os.pread(file, 5_000, at) for file in files), *(view[at : at + 5_000] for view in views)} == {content[at : at + 5_000]}
       print(range_requests() - before)
     `);
-    // Turns would take a request for each of the 120 rounds.
-    expect(Number(requests)).toBeLessThan(5);
+    expect(requests).toBe("0");
   });
 
   test("[MAP-3] a read-only mapping keeps its pages while another mount extends the file", async () => {
