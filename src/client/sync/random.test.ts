@@ -10,6 +10,7 @@ import { IS_LONG } from "#test/support/long.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { isFull } from "./failures.ts";
 import { parseLocation } from "./location.ts";
+import { OldVersions } from "./old-versions.ts";
 import type { OpenNamespaces } from "./open-locations.ts";
 import { Restore } from "./restore.ts";
 import type { SyncOptions } from "./run.ts";
@@ -22,6 +23,8 @@ import { VfsDirectory, VfsTree } from "./vfs-tree.ts";
 
 const ROUNDS = IS_LONG ? 1_000 : 40;
 const TIMEOUT_MS = ROUNDS * 3_000;
+/** Long enough for the work on another name to start first. */
+const LATE_LOOKUP_MS = 50;
 
 const top = mkdtempSync(join(tmpdir(), "sync-random-"));
 let node: TestNode;
@@ -202,6 +205,46 @@ test("[SYNC-8] at the quota, a file replaces a directory with entries only if th
   expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: true }))).toBe("ok");
   expect(withLinkGroups(await described(to))).toEqual(withLinkGroups(wanted));
 });
+
+test.each([
+  ["restore", "deleteAll"],
+  ["sync", "deleteIfResultFits"],
+] as const)(
+  "[SYNC-8] a %s at the quota recreates a hard link, even if only its plan meets the remaining name first",
+  async (kind, plan) => {
+    const [original, live] = [local(), remote()];
+    await Bun.write(join(original, "kept"), "content");
+    linkSync(join(original, "kept"), join(original, "missing"));
+    await sync(original, live, {});
+    await tenant.snapshot("default", kind);
+    using directory = await create(live);
+    await directory.unlink("missing");
+    const snapshot = live.replace("default", `default@${kind}`);
+    const [wanted, before] = [await described(snapshot), await described(live)];
+    await using limits = new AsyncDisposableStack();
+    await limitInodes(limits, wanted, before, 0);
+
+    let lateName = "kept";
+    const { lookup } = VfsDirectory.prototype;
+    using _lookups = spyOn(VfsDirectory.prototype, "lookup").mockImplementation(async function (this: VfsDirectory, name) {
+      if (name === lateName) await Bun.sleep(LATE_LOOKUP_MS);
+      return await lookup.call(this, name);
+    });
+    const planAndDelete = OldVersions.prototype[plan];
+    using _plans = spyOn(OldVersions.prototype, plan).mockImplementation(async function (this: OldVersions) {
+      lateName = "missing";
+      const result = await planAndDelete.call(this);
+      lateName = "kept";
+      return result;
+    });
+    const run =
+      kind === "restore"
+        ? new Restore(namespaces, parseLocation(snapshot), true).run({})
+        : sync(snapshot, live, { deletes: true, deletesBefore: true });
+    expect(await outcomeOf(run)).toBe("ok");
+    expect(withLinkGroups(await described(live))).toEqual(withLinkGroups(wanted));
+  },
+);
 
 test(
   "[SYNC-7] a sync between any two paths of one tree leaves its source as it was",

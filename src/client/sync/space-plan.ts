@@ -52,6 +52,7 @@ export async function planSpace(run: Run, source: Directory, root: Directory, sh
   await dry.guard.addTop("source", source);
   await dry.guard.addTop("destination", root);
   await new Entries(dry, "plan", root, addEntry).walkShard(source, "main");
+  if (shard === run.options.shard) run.linkTargets = dry.linkTargets;
   return await Promise.all(plans.values());
 }
 
