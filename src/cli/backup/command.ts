@@ -1,7 +1,7 @@
 /** Declares `kiseki backup` and `kiseki restore`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { S3_ENDPOINT_HELP, S3_REGION_HELP, s3CredentialsHelp } from "../shared/options/store-options.ts";
-import type { BackupOptions, RestoreOptions } from "./options.ts";
 
 export function registerBackup(program: Command): void {
   const backup = program
@@ -25,10 +25,7 @@ export function registerBackup(program: Command): void {
       "after",
       "\nExamples:\n  kiseki backup --data-dir /srv/kiseki --to /mnt/backup/kiseki --keep 14\n  kiseki backup --cluster cluster.json --data-dir /srv/kiseki --to s3://backups/kiseki",
     )
-    .action(async (options: BackupOptions) => {
-      const { backupCommand } = await import("./backup.ts");
-      await backupCommand(options);
-    });
+    .action(onDemand(async () => (await import("./backup.ts")).backupCommand));
   const restore = program
     .command("restore")
     .description("Restore, list or verify backups.")
@@ -68,10 +65,7 @@ export function registerBackup(program: Command): void {
       "after",
       "\nExample:\n  kiseki restore --from /mnt/backup/kiseki --data-dir /srv/kiseki --ca kiseki-pki\n  kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100",
     )
-    .action(async (options: RestoreOptions) => {
-      const { restoreCommand } = await import("./restore.ts");
-      await restoreCommand(options);
-    });
+    .action(onDemand(async () => (await import("./restore.ts")).restoreCommand));
 }
 
 function collect(value: string, earlier: readonly string[] = []): string[] {

@@ -1,6 +1,6 @@
 /** Declares `kiseki bench`. */
 import type { Command } from "commander";
-import type { BenchOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerBench(program: Command): void {
   program
@@ -13,8 +13,5 @@ export function registerBench(program: Command): void {
     .option("--files <n>", "number of small files, 4 KiB each", "500")
     .option("--json", "print one JSON object per measurement")
     .addHelpText("after", "\nExample:\n  kiseki bench /mnt/data")
-    .action(async (mountpoint: string, options: BenchOptions) => {
-      const { benchCommand } = await import("./run.ts");
-      await benchCommand(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).benchCommand));
 }

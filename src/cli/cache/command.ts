@@ -1,6 +1,6 @@
 /** Declares `kiseki cache`. */
 import type { Command } from "commander";
-import type { CacheStatsOptions, CacheWipeOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 const ROWS_HELP = `
 The row memory counts the blocks of 64 KiB that reads found in memory. The rows
@@ -17,10 +17,7 @@ export function registerCache(program: Command): void {
     .option("--json", "print one JSON object per mount")
     .option("--watch [seconds]", "refresh at this interval until Ctrl-C (default: 2)")
     .addHelpText("after", ROWS_HELP)
-    .action(async (mountpoint: string | undefined, options: CacheStatsOptions) => {
-      const { cacheStats } = await import("./run.ts");
-      await cacheStats(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).cacheStats));
   cache
     .command("wipe")
     .description(
@@ -28,8 +25,5 @@ export function registerCache(program: Command): void {
     )
     .argument("[mountpoint]")
     .option("--json", "print one JSON object per mount")
-    .action(async (mountpoint: string | undefined, options: CacheWipeOptions) => {
-      const { cacheWipe } = await import("./run.ts");
-      await cacheWipe(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).cacheWipe));
 }

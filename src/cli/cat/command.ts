@@ -1,6 +1,7 @@
 /** Declares `kiseki cat`. */
 import type { Command } from "commander";
-import { type NodeOptions, withNodeOptions } from "../shared/options/node-options.ts";
+import { onDemand } from "../shared/on-demand.ts";
+import { withNodeOptions } from "../shared/options/node-options.ts";
 import { areAllPaths, PLACE_HELP } from "../shared/places/syntax.ts";
 
 export function registerCat(program: Command): void {
@@ -11,8 +12,5 @@ export function registerCat(program: Command): void {
     )
     .argument("<path...>", PLACE_HELP)
     .addHelpText("after", "\nExamples:\n  kiseki cat kiseki://datasets@v1/labels.csv\n  kiseki cat kiseki://datasets/train.tar | tar -t")
-    .action(async (paths: string[], options: NodeOptions) => {
-      const { cat } = await import("./run.ts");
-      await cat(paths, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).cat));
 }

@@ -1,8 +1,8 @@
 /** Declares `kiseki certificate`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
-import type { CertificateOptions, ReplaceCaOptions } from "./options.ts";
 
 const OUT = [
   "--out <file>",
@@ -26,10 +26,7 @@ Examples:
     .argument("<host...>", "host names and addresses that browsers use for the dashboard")
     .requiredOption(...OUT)
     .option("--days <n>", "validity in days", "825")
-    .action(async (hosts: string[], options: CertificateOptions) => {
-      const { pageCertificateCommand } = await import("./run.ts");
-      await pageCertificateCommand(hosts, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).pageCertificateCommand));
   withRequiredCa(certificate.command("operator"))
     .description(
       "Issue a client certificate for a person or Prometheus. It gives access to every dashboard of the cluster, but not to tenant data.",
@@ -37,10 +34,7 @@ Examples:
     .argument("<name>", "name of the person or service, which browsers display")
     .requiredOption(...OUT)
     .option("--days <n>", "validity in days", "365")
-    .action(async (name: string, options: CertificateOptions) => {
-      const { operatorCertificateCommand } = await import("./run.ts");
-      await operatorCertificateCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).operatorCertificateCommand));
   withRequiredCa(certificate.command("revoke"))
     .description(
       "Revoke an operator certificate. Dashboards of nodes reject it within seconds. Dashboards of mounts accept it until it expires.",
@@ -55,8 +49,5 @@ Examples:
       "Replace the CA of stopped nodes. Every earlier certificate becomes invalid, and kiseki tenant renew gives a credentials file a new one. No data is rewritten.",
     )
     .option("--cluster <file>", "cluster file to change; all nodes must use it from now on");
-  withStoreOptions(replaceCa).action(async (options: ReplaceCaOptions) => {
-    const { replaceCaCommand } = await import("./replace-ca.ts");
-    await replaceCaCommand(options);
-  });
+  withStoreOptions(replaceCa).action(onDemand(async () => (await import("./replace-ca.ts")).replaceCaCommand));
 }

@@ -1,8 +1,9 @@
 /** Declares `kiseki clients`. */
 import { type Command, Option } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import { type ClientsOptions, GROUPINGS, ORDERS } from "./options.ts";
+import { GROUPINGS, ORDERS } from "./options.ts";
 
 export function registerClients(program: Command): void {
   withNodeOptions(
@@ -25,8 +26,5 @@ export function registerClients(program: Command): void {
       "after",
       "\nExamples:\n  kiseki clients --data-dir /srv/kiseki\n  kiseki clients --data-dir /srv/kiseki --watch --by job --count 3",
     )
-    .action(async (options: ClientsOptions) => {
-      const { clients } = await import("./run.ts");
-      await clients(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).clients));
 }

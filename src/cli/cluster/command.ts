@@ -1,17 +1,8 @@
 /** Declares `kiseki cluster`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions } from "../shared/options/ca-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
-import type {
-  ClusterImportOptions,
-  ClusterInitOptions,
-  ClusterMoveOptions,
-  ClusterOptions,
-  ClusterRecoverOptions,
-  ClusterRemoveOptions,
-  ClusterStatusOptions,
-  ClusterUpgradeOptions,
-} from "./options.ts";
 
 export function registerCluster(program: Command): void {
   const cluster = program.command("cluster").description("Create and manage a cluster of storage nodes.");
@@ -33,18 +24,12 @@ export function registerCluster(program: Command): void {
     .option("--replicas <n>", "number of replicas of each tenant's metadata", "3")
     .option("--lease <time>", "start failover when a node has been unresponsive for this long, in whole seconds", "2s")
     .requiredOption("--out <file>", "cluster file to create (mode 0600), or - for standard output; it contains the cluster's private keys")
-    .action(async (options: ClusterInitOptions) => {
-      const { clusterInit } = await import("./init.ts");
-      await clusterInit(options);
-    });
+    .action(onDemand(async () => (await import("./init.ts")).clusterInit));
   const withFile = (command: Command): Command => command.requiredOption("--cluster <file>", "cluster file");
   withFile(cluster.command("status"))
     .description("Show the nodes, the tenants' owners and homes, and etcd. Exits with 1 if the cluster has a problem.")
     .option("--json", "print JSON")
-    .action(async (options: ClusterStatusOptions) => {
-      const { clusterStatus } = await import("./manage.ts");
-      await clusterStatus(options);
-    });
+    .action(onDemand(async () => (await import("./manage.ts")).clusterStatus));
   const importing = withFile(cluster.command("import"))
     .description("Import a stopped single node into a cluster. Its data directory becomes that of a cluster node.")
     .requiredOption("--data-dir <dir>", "data directory of the single node")
@@ -63,10 +48,7 @@ Example:
   kiseki cluster import --cluster cluster.json --node-id a --data-dir /srv/kiseki
   kiseki serve --cluster cluster.json --node-id a --data-dir /srv/kiseki --advertise n1:9100`,
     )
-    .action(async (options: ClusterImportOptions) => {
-      const { clusterImport } = await import("./import.ts");
-      await clusterImport(options);
-    });
+    .action(onDemand(async () => (await import("./import.ts")).clusterImport));
   const recovering = withFile(cluster.command("recover"))
     .description(
       "Rebuild the cluster's metadata in etcd. Use it after etcd was lost or restored, or all node disks were lost. Stop all nodes first.",
@@ -87,10 +69,7 @@ Example:
       "after",
       "\nExample:\n  kiseki cluster recover --cluster cluster.json --from /srv/kiseki.old --data-dir /srv/kiseki --node-id a --out recovered.json",
     )
-    .action(async (options: ClusterRecoverOptions) => {
-      const { clusterRecover } = await import("./recover.ts");
-      await clusterRecover(options);
-    });
+    .action(onDemand(async () => (await import("./recover.ts")).clusterRecover));
   withFile(cluster.command("move"))
     .description("Change a tenant's home, and wait until that node serves it. The move is undone if none of its mounts follows.")
     .argument("[tenant]")
@@ -101,31 +80,19 @@ Example:
       "after",
       "\nExamples:\n  kiseki cluster move acme b --cluster cluster.json\n  kiseki cluster move --spread --dry-run --cluster cluster.json",
     )
-    .action(async (tenant: string | undefined, node: string | undefined, options: ClusterMoveOptions) => {
-      const { clusterMove } = await import("./move.ts");
-      await clusterMove(tenant, node, options);
-    });
+    .action(onDemand(async () => (await import("./move.ts")).clusterMove));
   withFile(cluster.command("drain"))
     .description("Move a node's tenants to other nodes. The node can then be stopped.")
     .argument("<node>")
-    .action(async (node: string, options: ClusterOptions) => {
-      const { clusterDrain } = await import("./manage.ts");
-      await clusterDrain(node, options);
-    });
+    .action(onDemand(async () => (await import("./manage.ts")).clusterDrain));
   withFile(cluster.command("upgrade"))
     .description("Enable the newest cluster format. Every node must support it. Older nodes can no longer join afterwards.")
     .option("--dry-run", "check the nodes and change nothing")
     .addHelpText("after", "\nExample:\n  kiseki cluster upgrade --cluster cluster.json")
-    .action(async (options: ClusterUpgradeOptions) => {
-      const { clusterUpgrade } = await import("./upgrade.ts");
-      await clusterUpgrade(options);
-    });
+    .action(onDemand(async () => (await import("./upgrade.ts")).clusterUpgrade));
   withFile(cluster.command("remove"))
     .description("Remove a stopped node from the cluster. Running nodes must have copies of its tenants.")
     .argument("<node>")
     .option("--force", "remove it even if it may have the last copy of a tenant")
-    .action(async (node: string, options: ClusterRemoveOptions) => {
-      const { clusterRemove } = await import("./manage.ts");
-      await clusterRemove(node, options);
-    });
+    .action(onDemand(async () => (await import("./manage.ts")).clusterRemove));
 }

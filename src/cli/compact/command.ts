@@ -1,7 +1,7 @@
 /** Declares `kiseki compact`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withPlaceOptions } from "../shared/options/node-options.ts";
-import type { CompactOptions } from "./options.ts";
 
 export function registerCompact(program: Command): void {
   const command = program
@@ -12,8 +12,5 @@ export function registerCompact(program: Command): void {
     .argument("<path...>", "a path in a mount, or kiseki://NAMESPACE/PATH")
     .option("--json", "print one JSON object per path")
     .addHelpText("after", "\nExamples:\n  kiseki compact /mnt/data\n  kiseki compact kiseki://results");
-  withPlaceOptions(command).action(async (paths: string[], options: CompactOptions) => {
-    const { compact } = await import("./run.ts");
-    await compact(paths, options);
-  });
+  withPlaceOptions(command).action(onDemand(async () => (await import("./run.ts")).compact));
 }

@@ -1,5 +1,6 @@
 /** Declares `kiseki csi`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { registerController } from "./controller-command.ts";
 import { registerNode } from "./node-command.ts";
 import { registerSetup } from "./setup-command.ts";
@@ -14,17 +15,11 @@ export function registerCsi(program: Command): void {
       "Hold the FUSE devices and journals of mounts. Mounts with the option holder send them, and after a kill a node plugin resumes the mounts with them.",
     )
     .argument("<socket>", "path of the Unix socket to create")
-    .action(async (socket: string) => {
-      const { runHolder } = await import("./holder.ts");
-      await runHolder(socket);
-    });
+    .action(onDemand(async () => (await import("./holder.ts")).runHolder));
   registerSetup(csi);
   csi
     .command("root-call", { hidden: true })
     .argument("<root>")
     .argument("<call>")
-    .action(async (root: string, call: string) => {
-      const { printRootCall } = await import("#csi/node/root-calls.ts");
-      printRootCall(root, call);
-    });
+    .action(onDemand(async () => (await import("#csi/node/root-calls.ts")).printRootCall));
 }

@@ -1,6 +1,6 @@
 /** Declares `kiseki csi controller`. */
 import { type Command, Option } from "commander";
-import type { ControllerOptions } from "./controller-options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerController(csi: Command): void {
   csi
@@ -23,8 +23,5 @@ export function registerController(csi: Command): void {
     .option("--service-account-dir <dir>", "directory with the token, ca.crt and namespace for the Kubernetes API (default: the pod's)")
     .addOption(new Option("--log-level <level>", "minimum level to log").choices(["debug", "info", "warn", "error"]).default("info"))
     .addHelpText("after", "\nExample:\n  kiseki csi controller --provision --data-addr node1:9100 --credentials issuer.json")
-    .action(async (options: ControllerOptions) => {
-      const { controllerCommand } = await import("./controller.ts");
-      await controllerCommand(options);
-    });
+    .action(onDemand(async () => (await import("./controller.ts")).controllerCommand));
 }

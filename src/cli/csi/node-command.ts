@@ -1,7 +1,7 @@
 /** Declares `kiseki csi node`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { collect } from "../shared/options/long-options.ts";
-import type { NodePluginOptions } from "./node-options.ts";
 import { addSurvivalOptions } from "./survival-options.ts";
 
 export function registerNode(csi: Command): void {
@@ -34,8 +34,5 @@ export function registerNode(csi: Command): void {
     .option("--metrics <address>", "serve Prometheus metrics at http://HOST:PORT/metrics")
     .option("--log-level <level>", "minimum level to log: trace, debug, info, warn, error or fatal", "info");
   addSurvivalOptions(command);
-  command.action(async (options: NodePluginOptions) => {
-    const { runNode } = await import("./node.ts");
-    await runNode(options);
-  });
+  command.action(onDemand(async () => (await import("./node.ts")).runNode));
 }

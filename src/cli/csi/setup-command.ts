@@ -1,6 +1,6 @@
 /** Declares `kiseki csi setup`. */
 import type { Command } from "commander";
-import type { SetupOptions } from "./setup.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerSetup(csi: Command): void {
   csi
@@ -11,8 +11,5 @@ export function registerSetup(csi: Command): void {
     .requiredOption("--data-dir <dir>", "data directory of the node")
     .requiredOption("--tenant <name>", "name of the tenant")
     .requiredOption("--secret <name>", "Secret to create in the pod's namespace, with the key issuer.json")
-    .action(async (options: SetupOptions) => {
-      const { runSetup } = await import("./setup.ts");
-      await runSetup(options);
-    });
+    .action(onDemand(async () => (await import("./setup.ts")).runSetup));
 }

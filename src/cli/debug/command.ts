@@ -1,6 +1,6 @@
 /** Declares `kiseki debug`. */
 import type { Command } from "commander";
-import type { DebugOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerDebug(program: Command): void {
   program
@@ -13,8 +13,5 @@ export function registerDebug(program: Command): void {
     .option("--names", "include paths and file names")
     .option("--json", "print the archive's path and contents as JSON")
     .addHelpText("after", "\nExample:\n  kiseki debug /mnt/data --out report.tar.gz")
-    .action(async (mountpoint: string, options: DebugOptions) => {
-      const { debugCommand } = await import("./run.ts");
-      await debugCommand(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).debugCommand));
 }

@@ -1,7 +1,7 @@
 /** Declares `kiseki doctor`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { DoctorOptions } from "./options.ts";
 
 export function registerDoctor(program: Command): void {
   withNodeOptions(
@@ -15,8 +15,5 @@ export function registerDoctor(program: Command): void {
     .option("--cache-dir <dir>", "directory of the disk cache")
     .option("--json", "print one JSON object per check")
     .addHelpText("after", "\nExample:\n  kiseki doctor --data-addr node1:9100 --tenant acme")
-    .action(async (options: DoctorOptions) => {
-      const { doctorCommand } = await import("./run.ts");
-      await doctorCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).doctorCommand));
 }

@@ -1,8 +1,8 @@
 /** Declares `kiseki du`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withPlaceOptions } from "../shared/options/node-options.ts";
 import { PLACE_HELP } from "../shared/places/syntax.ts";
-import type { DuOptions } from "./options.ts";
 
 export function registerDu(program: Command): void {
   const command = program
@@ -16,8 +16,5 @@ export function registerDu(program: Command): void {
     .option("--json", "print one JSON object per line of the table")
     .helpOption("--help", "display help for command")
     .addHelpText("after", "\nExamples:\n  kiseki du -h -d 1 /mnt/data\n  kiseki du -h kiseki://datasets@v1/train");
-  withPlaceOptions(command).action(async (paths: string[], options: DuOptions) => {
-    const { du } = await import("./run.ts");
-    await du(paths, options);
-  });
+  withPlaceOptions(command).action(onDemand(async () => (await import("./run.ts")).du));
 }

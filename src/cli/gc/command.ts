@@ -1,7 +1,7 @@
 /** Declares `kiseki gc`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { GcOptions } from "./options.ts";
 
 export function registerGc(program: Command): void {
   const gc = program
@@ -15,8 +15,5 @@ export function registerGc(program: Command): void {
     .option("--force", "delete even if a large share of the chunks is unreferenced; needs --data-dir, and --tenant limits it to one tenant")
     .option("--take-store", "claim the chunk store for this node or cluster after a restore or move; the original must never run again")
     .option("--json", "print one JSON object per tenant")
-    .action(async (options: GcOptions) => {
-      const { gcCommand } = await import("./run.ts");
-      await gcCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).gcCommand));
 }

@@ -1,8 +1,8 @@
 /** Declares `kiseki ls`. */
 import { type Command, Option } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { areAllPaths, PLACE_HELP } from "../shared/places/syntax.ts";
-import type { LsOptions } from "./options.ts";
 
 export function registerLs(program: Command): void {
   const command = program
@@ -27,8 +27,5 @@ export function registerLs(program: Command): void {
     );
   // Habits from ls(1), for what this command always does.
   for (const flags of ["-a, --all", "-A", "-1"]) command.addOption(new Option(flags).hideHelp());
-  withNodeOptions(command, { usesMount: () => areAllPaths(command.args) }).action(async (paths: string[], options: LsOptions) => {
-    const { ls } = await import("./run.ts");
-    await ls(paths, options);
-  });
+  withNodeOptions(command, { usesMount: () => areAllPaths(command.args) }).action(onDemand(async () => (await import("./run.ts")).ls));
 }

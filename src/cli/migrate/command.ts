@@ -1,8 +1,8 @@
 /** Declares `kiseki migrate`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { MigrateOptions } from "./options.ts";
 
 export function registerMigrate(program: Command): void {
   const migrate = program
@@ -12,8 +12,5 @@ export function registerMigrate(program: Command): void {
     .option("--accept-corrupt", "continue past corrupt records and chunks, which stay unreadable (default: stop at the first)")
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki migrate --data-addr node1:9100 --credentials acme.json")
-    .action(async (options: MigrateOptions) => {
-      const { migrateCommand } = await import("./run.ts");
-      await migrateCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).migrateCommand));
 }

@@ -3,6 +3,7 @@
 import { type Command, Option } from "commander";
 import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 import { ignoreJobSignals, JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { onDemand } from "../shared/on-demand.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import type { MountStart } from "./run.ts";
 
@@ -81,10 +82,7 @@ export function registerMount(program: Command): void {
   program
     .command("mount-retry", { hidden: true })
     .argument("<mountpoint>")
-    .action(async () => {
-      const { runRetryProcess } = await import("./retry-process.ts");
-      await runRetryProcess();
-    });
+    .action(onDemand(async () => (await import("./retry-process.ts")).runRetryProcess));
 
   program
     .command("mount-lister", { hidden: true })
@@ -96,10 +94,7 @@ export function registerMount(program: Command): void {
       runLister(mountpoint, Number(minor));
     });
 
-  program.command("mount-path-check", { hidden: true }).action(async () => {
-    const { runPathCheck } = await import("./paths/path-check.ts");
-    await runPathCheck();
-  });
+  program.command("mount-path-check", { hidden: true }).action(onDemand(async () => (await import("./paths/path-check.ts")).runPathCheck));
 
   program
     .command("mount-probe", { hidden: true })

@@ -1,7 +1,7 @@
 /** Declares `kiseki move-chunks`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
-import type { MoveChunksOptions } from "./options.ts";
 
 export function registerMoveChunks(program: Command): void {
   const command = program
@@ -24,8 +24,5 @@ export function registerMoveChunks(program: Command): void {
       "after",
       "\nExample:\n  kiseki move-chunks --data-dir /srv/kiseki --to s3://BUCKET/PREFIX\n  kiseki move-chunks --data-dir /srv/kiseki --to s3://BUCKET/PREFIX --switch",
     )
-    .action(async (options: MoveChunksOptions) => {
-      const { moveChunksCommand } = await import("./run.ts");
-      await moveChunksCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).moveChunksCommand));
 }

@@ -1,8 +1,9 @@
 /** Declares `kiseki namespace`. */
 import { type Command, Option } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions, withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { ChangeNamespaceOptions, CreateNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
+import type { ListNamespacesOptions } from "./options.ts";
 
 export function registerNamespace(program: Command): void {
   const namespace = program.command("namespace").description("Create and manage the namespaces of a tenant.");
@@ -19,10 +20,7 @@ export function registerNamespace(program: Command): void {
     .option("--bytes <size>", "limit on deduplicated chunks and records, such as 10T")
     .option("--inodes <n>", "limit on files and directories, such as 5M")
     .option("--json", "print JSON")
-    .action(async (name: string, options: CreateNamespaceOptions) => {
-      const { createNamespaceCommand } = await import("./create.ts");
-      await createNamespaceCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./create.ts")).createNamespaceCommand));
   subcommand("list")
     .description("List the namespaces.")
     .addOption(
@@ -39,10 +37,7 @@ export function registerNamespace(program: Command): void {
     .argument("<name>")
     .argument("<new-name>")
     .option("--json", "print JSON")
-    .action(async (name: string, newName: string, options: ChangeNamespaceOptions) => {
-      const { renameNamespaceCommand } = await import("./run.ts");
-      await renameNamespaceCommand(name, newName, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).renameNamespaceCommand));
   subcommand("delete")
     .description(
       "Delete a namespace. If it is mounted or not empty, you must type its name to confirm, and kiseki namespace undelete can restore it until --keep expires.",
@@ -51,16 +46,10 @@ export function registerNamespace(program: Command): void {
     .option("--keep <time>", "how long it can be restored, with a unit, such as 12h or 30d; 0 deletes it permanently", "7d")
     .option("--force", "do not ask for confirmation")
     .option("--json", "print JSON")
-    .action(async (name: string, options: DeleteNamespaceOptions) => {
-      const { deleteNamespaceCommand } = await import("./run.ts");
-      await deleteNamespaceCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).deleteNamespaceCommand));
   subcommand("undelete")
     .description("Restore a deleted namespace with its files.")
     .argument("<name>")
     .option("--json", "print JSON")
-    .action(async (name: string, options: ChangeNamespaceOptions) => {
-      const { undeleteNamespaceCommand } = await import("./run.ts");
-      await undeleteNamespaceCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).undeleteNamespaceCommand));
 }

@@ -1,7 +1,7 @@
 /** Declares `kiseki policy`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { PolicyOptions, ShowEffectiveOptions } from "./options.ts";
 
 const NAMESPACE_OPTION = ["--namespace <name>", "select the level of this namespace"] as const;
 const WORKLOAD_OPTION = ["--workload <name>", "select the level of mounts with -o workload=NAME"] as const;
@@ -40,29 +40,17 @@ export function registerPolicy(program: Command): void {
   withDirectory(policy.command("set").description("Set keys at one level. The change applies to mounts that start afterwards."))
     .argument("<key=value...>", "settings, such as max_cache_bytes=10G metadata_ttl_ms=1s allowed_modes=organic,bypass")
     .addHelpText("after", KEYS_HELP)
-    .action(async (words: string[], options: PolicyOptions) => {
-      const { setPolicyCommand } = await import("./run.ts");
-      await setPolicyCommand(words, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).setPolicyCommand));
   withDirectory(policy.command("unset").description("Remove keys from one level. The values of the levels above apply again."))
     .argument("<key...>")
-    .action(async (keys: string[], options: PolicyOptions) => {
-      const { unsetPolicyCommand } = await import("./run.ts");
-      await unsetPolicyCommand(keys, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).unsetPolicyCommand));
   withDirectory(policy.command("get").description("Print the keys set at one level, or at all levels."))
     .option(...JSON_OPTION)
-    .action(async (options: PolicyOptions) => {
-      const { getPolicyCommand } = await import("./run.ts");
-      getPolicyCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).getPolicyCommand));
   withNodeOptions(policy.command("show-effective").description("Print the policy that results from all levels."), { optional: true })
     .option("--data-dir <dir>", "read the policy from the node's data directory; --tenant then selects a level")
     .option(...NAMESPACE_OPTION)
     .option(...WORKLOAD_OPTION)
     .option(...JSON_OPTION)
-    .action(async (options: ShowEffectiveOptions) => {
-      const { showEffectiveCommand } = await import("./run.ts");
-      await showEffectiveCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).showEffectiveCommand));
 }

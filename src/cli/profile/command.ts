@@ -1,6 +1,6 @@
 /** Declares `kiseki profile`. */
 import type { Command } from "commander";
-import type { ProfileOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerProfile(program: Command): void {
   program
@@ -14,8 +14,5 @@ export function registerProfile(program: Command): void {
     .option("--top <n>", "number of processes and files to show", "10")
     .option("--json", "print one JSON object per report")
     .addHelpText("after", "\nExample:\n  kiseki profile /mnt/data --interval 5 --count 1")
-    .action(async (mountpoint: string, options: ProfileOptions) => {
-      const { profile } = await import("./run.ts");
-      await profile(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).profile));
 }

@@ -1,8 +1,8 @@
 /** Declares `kiseki quota`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withDataDir } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { QuotaOptions } from "./options.ts";
 
 export function registerQuota(program: Command): void {
   withNodeOptions(withDataDir(program.command("quota")), { optional: true })
@@ -12,8 +12,5 @@ export function registerQuota(program: Command): void {
     .argument("[mountpoint]", "a path in a mount, or kiseki://NAMESPACE")
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki quota /mnt/data")
-    .action(async (mountpoint: string | undefined, options: QuotaOptions) => {
-      const { quota } = await import("./run.ts");
-      await quota(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).quota));
 }

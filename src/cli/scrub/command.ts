@@ -1,6 +1,6 @@
 /** Declares `kiseki scrub`. */
 import { type Command, Option } from "commander";
-import type { ScrubCommandOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerScrub(program: Command): void {
   program
@@ -30,8 +30,5 @@ export function registerScrub(program: Command): void {
     .option("--watch <seconds>", "repeat with this pause until Ctrl-C")
     .option("--dry-run", "report only, and wipe nothing")
     .option("--json", "print one JSON object per directory and pass")
-    .action(async (options: ScrubCommandOptions) => {
-      const { scrubCommand } = await import("./run.ts");
-      await scrubCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).scrubCommand));
 }

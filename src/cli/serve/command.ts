@@ -1,6 +1,7 @@
 /** Declares `kiseki serve`, and the hidden command of its chunk servers. */
 import { type Command, Option } from "commander";
 import { enterServingEnvironment, nodeOptions } from "#common/process/lifecycle/own-command.ts";
+import { onDemand } from "../shared/on-demand.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
 import { collect } from "../shared/options/long-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
@@ -85,8 +86,5 @@ export function registerServe(program: Command): void {
   program
     .command("chunk-server", { hidden: true })
     .argument("<index>")
-    .action(async () => {
-      const { runServer } = await import("#node/serving/child-servers/child-process.ts");
-      await runServer();
-    });
+    .action(onDemand(async () => (await import("#node/serving/child-servers/child-process.ts")).runServer));
 }

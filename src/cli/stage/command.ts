@@ -1,6 +1,7 @@
 /** Declares `kiseki stage`, and the hidden commands of its background processes. */
 import { type Command, Option } from "commander";
 import { MOUNT_OPTIONS, type MountOptionName } from "#common/config/mount-options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import { PLACE_HELP } from "../shared/places/syntax.ts";
 import type { StageOrder } from "./options.ts";
@@ -125,12 +126,8 @@ export function registerStage(program: Command): void {
   program
     .command("stage-process", { hidden: true })
     .argument("[what]", "a label for the process list")
-    .action(async () => {
-      const { runStageProcess } = await import("./background.ts");
-      await runStageProcess();
-    });
-  program.command("snapshot-guard", { hidden: true }).action(async () => {
-    const { runSnapshotGuard } = await import("./protect-snapshot.ts");
-    await runSnapshotGuard();
-  });
+    .action(onDemand(async () => (await import("./background.ts")).runStageProcess));
+  program
+    .command("snapshot-guard", { hidden: true })
+    .action(onDemand(async () => (await import("./protect-snapshot.ts")).runSnapshotGuard));
 }

@@ -1,6 +1,6 @@
 /** Declares `kiseki stats`. */
 import type { Command } from "commander";
-import type { StatsOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 export function registerStats(program: Command): void {
   program
@@ -12,8 +12,5 @@ export function registerStats(program: Command): void {
     .option("--operations", "also show the rate, p50 and p99 of each operation; on a terminal, redraw the screen like top")
     .option("--json", "print one JSON object per interval")
     .addHelpText("after", "\nExample:\n  kiseki stats /mnt/data --interval 5")
-    .action(async (mountpoint: string, options: StatsOptions) => {
-      const { stats } = await import("./run.ts");
-      await stats(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).stats));
 }

@@ -1,20 +1,12 @@
 /** Declares `kiseki tenant`. */
 import type { Command } from "commander";
 import type { Effect } from "../shared/connect/choose-node.ts";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions, withDataDir, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
 import { registerGrants } from "./grant-commands.ts";
-import type {
-  TenantCreateOptions,
-  TenantLimitOptions,
-  TenantPassphraseOptions,
-  TenantPlaceOptions,
-  TenantRenewOptions,
-  TenantReplaceKeyOptions,
-  TenantRotateOptions,
-  TenantShredOptions,
-} from "./options.ts";
+import type { TenantLimitOptions, TenantShredOptions } from "./options.ts";
 
 function effectOfLimit(command: Command): Effect {
   const { bytes, inodes, namespaces } = command.opts<TenantLimitOptions>();
@@ -34,10 +26,7 @@ export function registerTenant(program: Command): void {
     .option("--passphrase-file <file>", "read that passphrase from the first line of this file")
     .option("--passphrase-command <command>", "read that passphrase from the output of this shell command")
     .option("--days <n>", "validity of the certificate in days", "3650")
-    .action(async (name: string, options: TenantCreateOptions) => {
-      const { createTenantCommand } = await import("./run.ts");
-      await createTenantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).createTenantCommand));
   withRequiredCa(tenant.command("list"))
     .description("List tenants, their certificates and issuers.")
     .option("--json", "print one JSON object per certificate")
@@ -53,10 +42,7 @@ export function registerTenant(program: Command): void {
     .requiredOption("--credentials <file>", "credentials file to update; its passphrase is not needed")
     .option("--days <n>", "validity of the new certificate in days", "3650")
     .option("--from-issuer", "accept a copy of an issuer's file, and turn it into the tenant's own credentials")
-    .action(async (name: string, options: TenantRenewOptions) => {
-      const { renewTenantCommand } = await import("./credentials.ts");
-      await renewTenantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./credentials.ts")).renewTenantCommand));
   registerGrants(tenant);
   withNodeOptions(
     withDataDir(tenant.command("rotate"))
@@ -70,10 +56,7 @@ export function registerTenant(program: Command): void {
     )
     .option("--rate <size>", "rate limit of --rewrite in bytes per second", "100M")
     .option("--json", "with --rewrite: print the result as JSON")
-    .action(async (name: string, options: TenantRotateOptions) => {
-      const { rotateTenantCommand } = await import("./rotate.ts");
-      await rotateTenantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./rotate.ts")).rotateTenantCommand));
   const replaceKey = withCaOptions(tenant.command("replace-key"), "pki directory of a node; required without --data-dir", {
     required: true,
     connects: true,
@@ -88,10 +71,7 @@ export function registerTenant(program: Command): void {
     .option("--new-passphrase-command <command>", "shell command that prints the new file's passphrase")
     .option("--days <n>", "validity of the new certificate in days", "3650")
     .option("--force", "cut off the tenant's mounts, such as a thief's; they lose their unflushed writes")
-    .action(async (name: string, options: TenantReplaceKeyOptions) => {
-      const { replaceKeyCommand } = await import("./replace-key.ts");
-      await replaceKeyCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./replace-key.ts")).replaceKeyCommand));
   withNodeOptions(tenant.command("limit"), { optional: true, namesTenant: true, effect: effectOfLimit })
     .description(
       "Set or show the quota of a tenant or a namespace. A running node applies a change within a second. With --data-addr, also shows the usage.",
@@ -107,20 +87,14 @@ export function registerTenant(program: Command): void {
     .option("--inodes <n>", "limit on files and directories, such as 50M, or none")
     .option("--namespaces <n>", "limit on namespaces, such as 100, or none")
     .option("--json", "print JSON")
-    .action(async (name: string, options: TenantLimitOptions) => {
-      const { limitTenantCommand } = await import("./limit.ts");
-      await limitTenantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./limit.ts")).limitTenantCommand));
   const place = tenant
     .command("place")
     .description("Set or show a tenant's object store. It can be set only once, before the tenant's first use.")
     .argument("<name>")
     .requiredOption("--data-dir <dir>", "data directory of a node on this host; in a cluster, that node must be running")
     .option("--chunks <place>", "object store to set: s3://BUCKET/PREFIX or rados://POOL/NAMESPACE");
-  withStoreOptions(place, { isForAllNodes: true }).action(async (name: string, options: TenantPlaceOptions) => {
-    const { placeTenantCommand } = await import("./place.ts");
-    await placeTenantCommand(name, options);
-  });
+  withStoreOptions(place, { isForAllNodes: true }).action(onDemand(async () => (await import("./place.ts")).placeTenantCommand));
   tenant
     .command("passphrase")
     .description("Change the passphrase of a credentials file. Also adds or removes a passphrase.")
@@ -130,10 +104,7 @@ export function registerTenant(program: Command): void {
     .option("--new-passphrase-file <file>", "file whose first line is the new passphrase")
     .option("--new-passphrase-command <command>", "shell command that prints the new passphrase")
     .option("--remove", "store the key-encryption key without a passphrase")
-    .action(async (file: string, options: TenantPassphraseOptions) => {
-      const { passphraseCommand } = await import("./credentials.ts");
-      await passphraseCommand(file, options);
-    });
+    .action(onDemand(async () => (await import("./credentials.ts")).passphraseCommand));
   withNodeOptions(
     withCaOptions(tenant.command("shred"), "pki directory of a node: authenticate with a one-time certificate instead of --credentials", {
       connects: true,

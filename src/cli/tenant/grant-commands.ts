@@ -1,10 +1,10 @@
 /** Declares `kiseki tenant issuer`, `grant`, `grants` and `revoke`. */
 import { type Command, Option } from "commander";
 import type { Effect } from "../shared/connect/choose-node.ts";
+import { onDemand } from "../shared/on-demand.ts";
 import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, TenantRevokeOptions } from "./options.ts";
 
 const CA = "pki directory in a node's data directory; with --data-addr, a copy of it. An issuer's --credentials need none";
 
@@ -37,10 +37,7 @@ export function registerGrants(tenant: Command): void {
     .option("--label <text>", "name of the issuer in kiseki tenant list and in the audit log")
     .requiredOption("--out <file>", "credentials file to create (mode 0600), or - for standard output")
     .option("--json", "describe the issuer as JSON")
-    .action(async (name: string, options: TenantIssuerOptions) => {
-      const { createIssuerCommand } = await import("./issuer.ts");
-      await createIssuerCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./issuer.ts")).createIssuerCommand));
   declare("grant", "changes", { connects: true })
     .description("Issue credentials that are limited to some namespaces and expire. The node must be running.")
     .requiredOption(
@@ -55,17 +52,11 @@ export function registerGrants(tenant: Command): void {
     .option("--label <text>", "names the grant's user or job in kiseki tenant grants and in the audit log")
     .requiredOption("--out <file>", "credentials file to create (mode 0600), or - for standard output")
     .option("--json", "describe the grant as JSON")
-    .action(async (name: string, options: TenantGrantOptions) => {
-      const { grantCommand } = await import("./grant.ts");
-      await grantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./grant.ts")).grantCommand));
   declare("grants", "reads")
     .description("List a tenant's grants that have not expired.")
     .option("--json", "print one JSON object per grant")
-    .action(async (name: string, options: TenantGrantsOptions) => {
-      const { listGrantsCommand } = await import("./grants.ts");
-      await listGrantsCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./grants.ts")).listGrantsCommand));
   declare("revoke", "changes")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
@@ -78,8 +69,5 @@ export function registerGrants(tenant: Command): void {
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .option("--keep-grants", "with the --serial of an issuer: leave its grants valid")
-    .action(async (name: string, options: TenantRevokeOptions) => {
-      const { revokeTenantCommand } = await import("./revoke.ts");
-      await revokeTenantCommand(name, options);
-    });
+    .action(onDemand(async () => (await import("./revoke.ts")).revokeTenantCommand));
 }

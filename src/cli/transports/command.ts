@@ -1,8 +1,8 @@
 /** Declares `kiseki transports`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
-import type { TransportsOptions } from "./options.ts";
 
 export function registerTransports(program: Command): void {
   const transports = program
@@ -14,9 +14,6 @@ export function registerTransports(program: Command): void {
       "local IP address on the fabric, or a device such as mlx5_0 (default: the address of the connection to the node)",
     )
     .option("--json", "print one JSON object per transport")
-    .action(async (options: TransportsOptions) => {
-      const { transportsCommand } = await import("./run.ts");
-      await transportsCommand(options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).transportsCommand));
   addFabricFlags(transports);
 }

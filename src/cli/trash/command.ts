@@ -1,7 +1,7 @@
 /** Declares `kiseki trash`. */
 import type { Command } from "commander";
+import { onDemand } from "../shared/on-demand.ts";
 import { withPlaceOptions } from "../shared/options/node-options.ts";
-import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions } from "./options.ts";
 
 const SINCE_HELP = "only entries that were deleted within this time, with a unit, such as 30m or 2d";
 
@@ -13,10 +13,7 @@ export function registerTrash(program: Command): void {
     .option("--since <time>", SINCE_HELP)
     .option("--json", "print one JSON object per entry")
     .addHelpText("after", "\nExample:\n  kiseki trash list /mnt/data --since 2h")
-    .action(async (path: string, options: TrashListOptions) => {
-      const { listTrash } = await import("./run.ts");
-      await listTrash(path, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).listTrash));
   withPlaceOptions(trash.command("restore"))
     .description(
       "Restore a deleted file or tree. Each path gets its newest deleted version, and existing files are never replaced. Exits with 1 if other users' files remain, which only they or root can restore.",
@@ -26,18 +23,12 @@ export function registerTrash(program: Command): void {
     .option("--since <time>", SINCE_HELP)
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki trash restore /mnt/data/results")
-    .action(async (path: string, options: TrashRestoreOptions) => {
-      const { restoreTrash } = await import("./run.ts");
-      await restoreTrash(path, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).restoreTrash));
   withPlaceOptions(trash.command("empty"))
     .description("Delete your own entries at or below a path for good.")
     .argument("[path]", "a path in a mount, or kiseki://NAMESPACE/PATH; it may be deleted", ".")
     .option("--all-users", "also delete the entries of other users; needs root")
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki trash empty /mnt/data")
-    .action(async (path: string, options: TrashEmptyOptions) => {
-      const { emptyTrash } = await import("./run.ts");
-      await emptyTrash(path, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).emptyTrash));
 }

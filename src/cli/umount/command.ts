@@ -1,6 +1,6 @@
 /** Declares `kiseki umount`. */
 import type { Command } from "commander";
-import type { UmountOptions } from "./options.ts";
+import { onDemand } from "../shared/on-demand.ts";
 
 const JSON_HELP = `
 The JSON has mountpoint, outcome and loss. loss is null, or the reason why the
@@ -22,16 +22,10 @@ export function registerUmount(program: Command): void {
     .option("-f, --force", "kill the mount process without flushing; unflushed data is lost")
     .option("--json", "print JSON")
     .addHelpText("after", JSON_HELP)
-    .action(async (mountpoint: string, options: UmountOptions) => {
-      const { unmount } = await import("./run.ts");
-      await unmount(mountpoint, options);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).unmount));
 
   program
     .command("disk-probe", { hidden: true })
     .argument("<dir>")
-    .action(async (directory: string) => {
-      const { runDiskProbe } = await import("./disk-probe.ts");
-      runDiskProbe(directory);
-    });
+    .action(onDemand(async () => (await import("./disk-probe.ts")).runDiskProbe));
 }
