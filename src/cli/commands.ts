@@ -1,6 +1,7 @@
 /**
- * The command table. Each command has a directory: command.ts declares its arguments, options and help, options.ts has the types of the
- * parsed options, and run.ts implements it. An action imports its implementation on demand, so a command loads only the code that it needs.
+ * The command table. Each command has a directory: command.ts declares its arguments, options and help, and run.ts implements it.
+ * Types of parsed options that several files need are in options.ts. An action imports its implementation on demand, so a command loads
+ * only the code that it needs.
  *
  * program.ts parses the command line, runs the action, and turns a failure into one line and an exit status. An action reaches a
  * node through shared/connect, and a running mount through shared/mounts.

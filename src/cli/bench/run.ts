@@ -7,13 +7,18 @@ import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { adviceFor } from "./advice.ts";
 import { type Measure, measure, removeDirectory } from "./measure.ts";
-import type { BenchOptions } from "./options.ts";
 
 const MIB = 1024 ** 2;
 const SIZE_MAX_BYTES = 2 ** 40;
 const FILES_MAX = 1_000_000;
 const WHAT_COLUMNS = 30;
 const VALUE_COLUMNS = 10;
+
+interface BenchOptions {
+  readonly size: string;
+  readonly files: string;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, and system errors */
 export async function benchCommand(text: string, options: BenchOptions): Promise<void> {

@@ -13,10 +13,19 @@ import { locate } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMounts } from "../shared/mounts/running-mounts.ts";
 import { parseInterval } from "../shared/options/interval.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
-import type { CacheStatsOptions, CacheWipeOptions } from "./options.ts";
 import { statsTable } from "./table.ts";
 
 const WATCH_DEFAULT = "2";
+
+interface CacheStatsOptions {
+  readonly json?: boolean;
+  /** The refresh interval; true means every two seconds. */
+  readonly watch?: string | true;
+}
+
+interface CacheWipeOptions {
+  readonly json?: boolean;
+}
 
 /** An unresponsive mount is reported, and the others are still shown. @throws CommandError if no mount responds */
 async function statsOf(entries: readonly RuntimeEntry[]): Promise<CacheStats[]> {

@@ -1,12 +1,12 @@
 import { compactedSchema } from "#client/control/user-commands.ts";
 import { printablePath } from "#common/process/printable.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { forEachPlace } from "../shared/places/each-place.ts";
 import { type MeasuredEntry, withPhysicalSizes } from "../shared/places/physical-sizes.ts";
 import type { Place, TreeEntry } from "../shared/places/place.ts";
 import { HardLinks, reportEntry } from "../shared/places/tree-entries.ts";
-import type { CompactOptions } from "./options.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
   EBUSY: "another mount is writing the file, or this one has staged it; try again later",
@@ -15,6 +15,10 @@ const REASONS: Readonly<Record<string, string>> = {
   EROFS: "the mount is read-only; use one that is writable",
   EIO: "input/output error; check the file with kiseki fsck --data",
 };
+
+interface CompactOptions extends Partial<NodeOptions> {
+  readonly json?: boolean;
+}
 
 /** The field names are those of the JSON. */
 interface Report {

@@ -12,12 +12,28 @@ import { SERVICE_ACCOUNT_DIRECTORY } from "#csi/kubernetes/api.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import type { ControllerOptions } from "./controller-options.ts";
 
 /** The longest retention of a deleted volume, as for `namespace delete --keep`. */
 const KEEP_MAX_DAYS = 3_650;
 /** A grant's times are limited because timers end at 24 days. */
 const GRANT_TIME_MAX_DAYS = 21;
+
+interface ControllerOptions {
+  readonly dataAddr: string;
+  readonly credentials: string;
+  readonly provision?: boolean;
+  readonly socket?: string;
+  readonly listen?: string;
+  readonly tlsCert?: string;
+  readonly tlsKey?: string;
+  readonly pluginAccount?: string;
+  readonly grantLifetime: string;
+  readonly revokeAfter: string;
+  readonly keepDeleted: string;
+  readonly metrics?: string;
+  readonly serviceAccountDir?: string;
+  readonly logLevel: "debug" | "info" | "warn" | "error";
+}
 
 function durationMs(flag: string, text: string, minSeconds: number, maxDays: number): number {
   const ms = parseDuration(text, null);

@@ -15,8 +15,7 @@ import { runPlugin } from "#csi/node/plugin.ts";
 import { parseCount } from "../shared/options/interval.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { progressText, RateMeter } from "../stage/progress.ts";
-import type { NodePluginOptions } from "./node-options.ts";
-import { survivalSettings } from "./survival-options.ts";
+import { type SurvivalOptions, survivalSettings } from "./survival-options.ts";
 
 /** The plugin sets these options for each mount, or they could be right for one mount only. */
 const PLUGINS_OWN: readonly MountOptionName[] = [
@@ -31,6 +30,25 @@ const progressFormat: ProgressFormat = () => {
     return progressText(progress, rate.bytesPerSecond);
   };
 };
+
+interface NodePluginOptions extends SurvivalOptions {
+  readonly nodeName: string;
+  readonly dataAddr: string[];
+  readonly controller?: string;
+  readonly controllerCa?: string;
+  readonly tokenFile?: string;
+  readonly stateDir: string;
+  readonly cacheDir: string;
+  readonly cacheMax: string;
+  readonly memoryCacheMax: string;
+  readonly maxVolumes: string;
+  readonly maxInlineVolumes: string;
+  readonly inlineCacheMax?: string;
+  readonly inlineVolumes: boolean;
+  readonly o?: string[];
+  readonly metrics?: string;
+  readonly logLevel: string;
+}
 
 /** A mistake would otherwise show only at the first pod. @throws ConfigError */
 function checkMountOptions(words: readonly string[]): void {

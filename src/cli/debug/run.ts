@@ -15,7 +15,6 @@ import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 import { nameOfOut, reportOut, STANDARD_OUTPUT, writeOut } from "../shared/output/out-file.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
-import type { DebugOptions } from "./options.ts";
 import { linesWithoutNames } from "./without-names.ts";
 
 /** Only the log's tail is collected. */
@@ -24,6 +23,12 @@ const LOG_MAX_BYTES = 4 * 1024 ** 2;
 const PROCESS_FILES = ["status", "limits", "io", "smaps_rollup", "sched", "cgroup"];
 const STDERR = "2";
 const THREAD_FILES = ["comm", "wchan", "syscall", "stack"];
+
+interface DebugOptions {
+  readonly out?: string;
+  readonly names?: boolean;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, and system errors */
 export async function debugCommand(text: string, options: DebugOptions): Promise<void> {

@@ -9,6 +9,7 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { controlGroupLimits } from "#common/process/system/machine-size.ts";
 import { withNode } from "../shared/connect/with-node.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import {
   allowOther,
   cacheDirectory,
@@ -25,11 +26,15 @@ import {
 } from "./checks.ts";
 import { helpers } from "./helpers.ts";
 import { addressSpace, memory, threads } from "./job-limits.ts";
-import type { DoctorOptions } from "./options.ts";
 import { updatedb } from "./updatedb.ts";
 
 const NAME_COLUMNS = 14;
 const WORDS = { well: "ok", could: "could be better", lacks: "MISSING" } as const;
+
+interface DoctorOptions extends Partial<NodeOptions> {
+  readonly cacheDir?: string;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError if a requirement is missing */
 export async function doctorCommand(options: DoctorOptions): Promise<void> {

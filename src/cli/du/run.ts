@@ -3,6 +3,7 @@
 import { parseQuantity } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { forEachPlace } from "../shared/places/each-place.ts";
@@ -11,8 +12,15 @@ import type { Place, TreeEntry } from "../shared/places/place.ts";
 import { HardLinks } from "../shared/places/tree-entries.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { OwnerTotals, type OwnerUsage } from "./by-owner.ts";
-import type { DuOptions } from "./options.ts";
 import { addTo, NOTHING, type Totals, totalsOf } from "./totals.ts";
+
+interface DuOptions extends Partial<NodeOptions> {
+  readonly human?: boolean;
+  readonly depth: string;
+  readonly byOwner?: boolean;
+  readonly physical?: boolean;
+  readonly json?: boolean;
+}
 
 /** The totals of a directory tree, including its root. */
 interface Usage extends Totals {

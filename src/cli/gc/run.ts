@@ -6,9 +6,17 @@ import type { GcReport } from "#common/protocol/messages.ts";
 import { NO_CHUNKS, sumReports } from "#node/maintenance/gc-report.ts";
 import { gcDataDirectory } from "#node/recovery/gc-offline.ts";
 import { withNode } from "../shared/connect/with-node.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import type { GcOptions } from "./options.ts";
+
+interface GcOptions extends Partial<NodeOptions> {
+  readonly dataDir?: string;
+  readonly dryRun?: boolean;
+  readonly force?: boolean;
+  readonly takeStore?: boolean;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, TransportError, NodeError */
 export async function gcCommand(options: GcOptions): Promise<void> {

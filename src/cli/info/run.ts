@@ -1,9 +1,13 @@
 import type { FileInfo } from "#client/control/mount-view.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
 import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { forEachPlace } from "../shared/places/each-place.ts";
-import type { InfoOptions } from "./options.ts";
+
+interface InfoOptions extends Partial<NodeOptions> {
+  readonly json?: boolean;
+}
 
 /** A path that fails is reported, and the others are still shown. */
 export async function info(paths: readonly string[], options: InfoOptions): Promise<void> {

@@ -4,12 +4,17 @@ import { type MigrationProgress, migrateTenant } from "#client/migrate/migrate-t
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
-import type { MigrateOptions } from "./options.ts";
 
 /** The progress bar assumes that converting an inode or a name takes about as long as re-encrypting this many bytes. */
 const RECORD_COST_BYTES = 16 * 1024;
+
+interface MigrateOptions extends NodeOptions {
+  readonly acceptCorrupt?: boolean;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError */
 export async function migrateCommand(options: MigrateOptions): Promise<void> {

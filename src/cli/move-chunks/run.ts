@@ -11,12 +11,21 @@ import type { MovedCluster } from "#node/recovery/move/cluster-site.ts";
 import { type MoveReport, moveChunks } from "#node/recovery/move/move-chunks.ts";
 import type { StoreAddress } from "#node/recovery/move/raw-store.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
-import { accessOf } from "../shared/options/chunks-options.ts";
+import { accessOf, type ChunksOptions } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import type { MoveChunksOptions } from "./options.ts";
+
+interface MoveChunksOptions extends Omit<ChunksOptions, "chunks"> {
+  readonly dataDir: string;
+  readonly cluster?: string;
+  readonly to: string;
+  readonly switch?: boolean;
+  readonly out?: string;
+  readonly verify?: boolean;
+  readonly json?: boolean;
+}
 
 function clusterOf({ cluster, out, switch: isSwitch }: MoveChunksOptions): MovedCluster | null {
   const needsOut = cluster !== undefined && isSwitch === true;

@@ -21,10 +21,30 @@ import { readPolicyDocument } from "#node/tenant/policy/policy-store.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import type { LevelOptions, PolicyOptions, ShowEffectiveOptions } from "./options.ts";
 
 /** A node without policy support closes the connection instead of responding. */
 const POLICY_TIMEOUT_MS = 5_000;
+
+/** Selects a level. With no option, it is the cluster level. */
+interface LevelOptions {
+  readonly tenant?: string;
+  readonly namespace?: string;
+  readonly workload?: string;
+}
+
+interface PolicyOptions extends LevelOptions {
+  readonly dataDir: string;
+  readonly json?: boolean;
+}
+
+interface ShowEffectiveOptions extends LevelOptions {
+  readonly dataDir?: string;
+  readonly json?: boolean;
+  /** Ask a running node instead of reading dataDir. */
+  readonly dataAddr?: string;
+  readonly credentials?: string;
+  readonly passphraseFile?: string;
+}
 
 function checkName(option: string, name: string | undefined, pattern: RegExp): string | null {
   if (name === undefined) return null;

@@ -8,9 +8,15 @@ import { parseCount, parseInterval } from "../shared/options/interval.ts";
 import { blockedLines } from "../shared/output/blocked-calls.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount, humanSeconds, humanShare } from "../shared/output/quantities.ts";
-import type { ProfileOptions } from "./options.ts";
 
 const HEADER: Row = ["requests/s", "average", "longest", "time", "share", "failed", "content"];
+
+interface ProfileOptions {
+  readonly interval: string;
+  readonly count?: string;
+  readonly top: string;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError */
 export async function profile(mountpoint: string, options: ProfileOptions): Promise<void> {

@@ -8,12 +8,16 @@ import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { locate, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMount, isForeign } from "../shared/mounts/running-mounts.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount, humanShare } from "../shared/output/quantities.ts";
 import { namesLocation } from "../shared/places/syntax.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { withTarget } from "../snapshot/target.ts";
-import type { QuotaOptions } from "./options.ts";
+
+interface QuotaOptions extends Partial<NodeOptions> {
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, TransportError, NodeError */
 export async function quota(mountpoint: string | undefined, options: QuotaOptions): Promise<void> {

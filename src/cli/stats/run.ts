@@ -6,7 +6,6 @@ import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 import { parseCount, parseInterval } from "../shared/options/interval.ts";
 import { detailLines, detailsBetween } from "./details.ts";
-import type { StatsOptions } from "./options.ts";
 import { ratesBetween, type Sample } from "./rates.ts";
 import { headerLines, rateLine } from "./table.ts";
 
@@ -14,6 +13,13 @@ import { headerLines, rateLine } from "./table.ts";
 const LINES_BETWEEN_HEADERS = 20;
 /** Cursor home, and erase below. */
 const CLEAR_SCREEN = "\x1b[H\x1b[J";
+
+interface StatsOptions {
+  readonly interval: string;
+  readonly count?: string;
+  readonly operations?: boolean;
+  readonly json?: boolean;
+}
 
 function showScreen(lines: readonly string[]): void {
   const { isTTY, rows } = process.stdout;

@@ -2,11 +2,16 @@
 import { type ProbedTransport, probeTransports } from "#client/assembly/rdma/probe-transports.ts";
 import { printable } from "#common/process/printable.ts";
 import { withNode } from "../shared/connect/with-node.ts";
-import { fabricOptionsOf } from "../shared/options/fabric-flags.ts";
+import { type FabricFlags, fabricOptionsOf } from "../shared/options/fabric-flags.ts";
 import { fabricInterfaceOf } from "../shared/options/fabric-interface.ts";
+import type { NodeOptions } from "../shared/options/node-options.ts";
 import { columns } from "../shared/output/columns.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
-import type { TransportsOptions } from "./options.ts";
+
+interface TransportsOptions extends Partial<NodeOptions>, FabricFlags {
+  readonly fabricInterface?: string;
+  readonly json?: boolean;
+}
 
 /** @throws CommandError, TransportError, NodeError */
 export async function transportsCommand(options: TransportsOptions): Promise<void> {

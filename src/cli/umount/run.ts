@@ -16,9 +16,21 @@ import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { removeFromUtab } from "../shared/mounts/utab.ts";
 import { flushUntilStored, flushWithNode, lossOf, PROCESS_ENDED, requireFlushable } from "./flush.ts";
 import { disconnect, NOTICE_INTERVAL_MS, untilEnded } from "./mount-exit.ts";
-import type { UmountOptions } from "./options.ts";
 
 const OUTCOMES = { flushed: "flushed and unmounted", unmounted: "unmounted", discarded: "unmounted; unflushed data is lost" } as const;
+
+/** The options of an unmount, as in umount(8). */
+interface UmountOptions {
+  /** Detach now, and end the mount when its last file is closed. */
+  readonly lazy?: boolean;
+  /** End the mount for all that still have it: other mount namespaces, bind mounts and open files. */
+  readonly disconnect?: boolean;
+  /** Repeat a failed flush, instead of refusing to unmount. */
+  readonly wait?: boolean;
+  /** Do not flush. Unflushed data is lost. */
+  readonly force?: boolean;
+  readonly json?: boolean;
+}
 
 interface Detached {
   /** The process that now exits, or null. */

@@ -1,7 +1,0 @@
-/** The parsed options of `kiseki stats`. */
-export interface StatsOptions {
-  readonly interval: string;
-  readonly count?: string;
-  readonly operations?: boolean;
-  readonly json?: boolean;
-}
