@@ -12,7 +12,6 @@ import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { type ClusterFile, clusterFileSchema } from "#node/cluster/cluster-file.ts";
 import { INSECURE_SUFFIX } from "#node/cluster/etcd/messages.ts";
-import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -51,18 +50,9 @@ function loginOf({ etcd, etcdUser: user, etcdPasswordFile: path }: ClusterInitOp
 }
 
 /** @throws CommandError */
-function authorityIn(directory: string): ReturnType<typeof readCluster> {
-  try {
-    return readCluster(directory);
-  } catch (error) {
-    return withPki(error);
-  }
-}
-
-/** @throws CommandError */
 export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   const leaseMs = parseSeconds(options.lease);
-  const { cluster, ca } = options.ca === undefined ? await newCluster() : authorityIn(resolve(options.ca));
+  const { cluster, ca } = options.ca === undefined ? await newCluster() : readCluster(resolve(options.ca));
   const parsed = clusterFileSchema.safeParse({
     version: 1,
     cluster,

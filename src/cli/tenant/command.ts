@@ -30,10 +30,7 @@ export function registerTenant(program: Command): void {
   withRequiredCa(tenant.command("list"))
     .description("List tenants, their certificates and issuers.")
     .option("--json", "print one JSON object per certificate")
-    .action(async (options: { ca: string; json?: boolean }) => {
-      const { listTenantsCommand } = await import("./run.ts");
-      listTenantsCommand(options.ca, options.json === true);
-    });
+    .action(onDemand(async () => (await import("./run.ts")).listTenantsCommand));
   withRequiredCa(tenant.command("renew"))
     .description(
       "Issue a new certificate for a tenant. The encryption keys do not change. The old certificate stays valid until it expires or is revoked.",

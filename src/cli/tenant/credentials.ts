@@ -9,7 +9,6 @@ import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, r
 import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
-import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -28,7 +27,7 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
     const remedy = "replace it with kiseki tenant issuer, or give --from-issuer to turn it into the tenant's own credentials";
     throw new CommandError(ExitStatus.failure, `${path}: this is an issuer's file; ${remedy}`);
   }
-  const issued = await renewTenant(resolve(options.ca), name, days).catch(withPki<never>);
+  const issued = await renewTenant(resolve(options.ca), name, days);
   if (issued.cluster !== before.cluster) {
     throw new CommandError(
       ExitStatus.failure,

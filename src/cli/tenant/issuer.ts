@@ -6,7 +6,6 @@ import { createIssuer } from "#common/pki/issuers.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
-import { withPki } from "../shared/connect/with-pki.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import { STANDARD_OUTPUT } from "../shared/output/out-file.ts";
 import { checkedOut, deliver } from "./credentials-output.ts";
@@ -23,7 +22,7 @@ export async function createIssuerCommand(name: string, options: TenantIssuerOpt
   const master = await readForCopy(path);
   if (master.tenant !== name)
     throw new CommandError(ExitStatus.notAuthorized, `${path}: the credentials are for tenant ${master.tenant}, not ${name}`);
-  const issued = await createIssuer(pki, name, label, lifetimeMs).catch(withPki<never>);
+  const issued = await createIssuer(pki, name, label, lifetimeMs);
   if (issued.cluster !== master.cluster)
     throw new CommandError(
       ExitStatus.failure,

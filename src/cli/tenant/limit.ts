@@ -17,7 +17,6 @@ import { changeSettings } from "../shared/connect/change-settings.ts";
 import { nodeAddressOf } from "../shared/connect/node-address.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";
-import { withPki } from "../shared/connect/with-pki.ts";
 import { limitsOf } from "../shared/options/limit-options.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { humanCount } from "../shared/output/quantities.ts";
@@ -100,7 +99,7 @@ async function onNode<T>(
   if (ca === undefined)
     return await (isChange(change) ? withIssuer({ ...options, tenant: name }, work) : withNode({ ...options, dataAddr }, work));
   const addrs = nodeAddresses(dataAddr);
-  return await withClient(addrs, await issueForTenant(resolve(ca), name).catch(withPki<never>), work);
+  return await withClient(addrs, await issueForTenant(resolve(ca), name), work);
 }
 
 /** Prints a tenant's limits. Only a running node knows `used`. */

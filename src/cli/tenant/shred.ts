@@ -11,7 +11,6 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { isOfOtherSite } from "../shared/connect/compare-sites.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
-import { withPki } from "../shared/connect/with-pki.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { confirmName } from "../shared/output/confirm-name.ts";
 import { UsageError } from "../shared/usage-error.ts";
@@ -44,13 +43,7 @@ export async function shredTenantCommand(
   }
   const ownPki = options.ca === undefined || (await isOfOtherSite(options.ca, addrs)) ? null : resolve(options.ca);
   const keys = await shred(addrs, tls).catch(withOwnRemedy);
-  if (ownPki !== null) {
-    try {
-      recordShredded(ownPki, name);
-    } catch (error) {
-      withPki(error);
-    }
-  }
+  if (ownPki !== null) recordShredded(ownPki, name);
   if (keys === null) {
     // A node refuses the tenant as soon as the keys are deleted, so its refusal does not prove that their remains are overwritten.
     const rest = (await repeatShred(addrs, tls).catch(withOwnRemedy))
@@ -69,7 +62,7 @@ function withOwnRemedy(error: unknown): never {
 }
 
 async function identityOf(name: string, options: TenantShredOptions): Promise<TlsIdentity> {
-  if (options.ca !== undefined) return await issueForTenant(resolve(options.ca), name).catch(withPki<never>);
+  if (options.ca !== undefined) return await issueForTenant(resolve(options.ca), name);
   const credentials = options.credentials ?? findCredentials(name);
   const identity = await readTenantIdentity(credentials);
   if (identity.tenant !== name) {

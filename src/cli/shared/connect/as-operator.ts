@@ -6,7 +6,6 @@ import { issueForTenant, listTenants } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
-import { withPki } from "./with-pki.ts";
 
 /**
  * Issues a certificate that exists only in this command's memory. Every certificate names a tenant, so it picks any that is not shredded.
@@ -16,7 +15,7 @@ export async function asOperator<T>(ca: string, dataAddr: string, work: (client:
   const addresses = parseAddresses(dataAddr);
   if (addresses === null) throw new CommandError(ExitStatus.usage, `--data-addr ${dataAddr}: expected HOST:PORT[,HOST:PORT]`);
   const directory = resolve(ca);
-  const tls = await issueForAny(directory).catch(withPki<never>);
+  const tls = await issueForAny(directory);
   return await withClient(addresses.map(formatAddress), tls, work);
 }
 

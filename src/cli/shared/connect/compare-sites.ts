@@ -6,7 +6,6 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type DirectorySite, siteOf } from "./directory-site.ts";
 import { dataDirectoryOf } from "./own-node.ts";
 import { type Probed, probeAddresses } from "./site-probe.ts";
-import { withPki } from "./with-pki.ts";
 
 const WILDCARD_HOSTS: readonly string[] = ["0.0.0.0", "::"];
 
@@ -52,11 +51,11 @@ async function compare(site: DirectorySite, probes: readonly Probed[]): Promise<
   return { site, verdict: "silent", reason: probes.flatMap((probed) => (probed.kind === "node" ? [] : probed.reason))[0] ?? "" };
 }
 
-/** @throws CommandError; Error, one line */
+/** @throws CommandError, PkiError; Error, one line */
 export async function compareSites(directory: DataDirectory, addresses: readonly string[]): Promise<Comparison> {
-  const site = await siteOf(directory).catch(withPki<never>);
+  const site = await siteOf(directory);
   if (addresses.every((address) => address === site.address)) return { site, verdict: "same", addresses };
-  return await compare(site, await probeAddresses(directory, addresses).catch(withPki<never>));
+  return await compare(site, await probeAddresses(directory, addresses));
 }
 
 /**
