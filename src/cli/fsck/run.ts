@@ -15,6 +15,7 @@ import { pathText } from "#common/protocol/codec/path-text.ts";
 import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { createDirectoryAt, type MountedPlace, mountedPlace, pathInMount } from "../shared/mounts/mounted-place.ts";
+import { requireTenant } from "../shared/options/tenant-name.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { FsckOptions } from "./options.ts";
@@ -49,9 +50,7 @@ export async function fsckCommand(
     passphrase,
   });
   requireMaster(file, credentials);
-  if (credentials.tenant !== place.tenant) {
-    throw new CommandError(ExitStatus.notAuthorized, `${file}: the credentials are for tenant ${credentials.tenant}, not ${place.tenant}`);
-  }
+  requireTenant(file, credentials, place.tenant);
   if (path === undefined && place.top !== null && place.subdir !== "/")
     process.stderr.write(
       `kiseki: warning: only subdir ${printable(place.subdir)} is checked; to find files that have lost their name, check a mount without it\n`,

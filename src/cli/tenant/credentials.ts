@@ -10,7 +10,7 @@ import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { parseDays } from "../shared/options/days.ts";
-import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { checkTenantName, requireCluster, requireTenant } from "../shared/options/tenant-name.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { TenantPassphraseOptions, TenantRenewOptions } from "./options.ts";
 
@@ -20,20 +20,13 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
   const days = parseDays(options.days);
   const path = resolve(options.credentials);
   const before = await readTenantIdentity(path);
-  if (before.tenant !== name) {
-    throw new CommandError(ExitStatus.notAuthorized, `${path}: the credentials are for tenant ${before.tenant}, not ${name}`);
-  }
+  requireTenant(path, before, name);
   if (issuerOfCertificate(before.cert) !== null && options.fromIssuer !== true) {
     const remedy = "replace it with kiseki tenant issuer, or give --from-issuer to turn it into the tenant's own credentials";
     throw new CommandError(ExitStatus.failure, `${path}: this is an issuer's file; ${remedy}`);
   }
   const issued = await renewTenant(resolve(options.ca), name, days);
-  if (issued.cluster !== before.cluster) {
-    throw new CommandError(
-      ExitStatus.failure,
-      `${path}: the credentials are for cluster ${before.cluster}, but this CA is for cluster ${issued.cluster}`,
-    );
-  }
+  requireCluster(path, before, issued.cluster);
   await installCertificate(resolve(options.ca), issued, path);
   if (isLaterCa(before.ca, issued.ca))
     process.stderr.write(

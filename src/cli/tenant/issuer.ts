@@ -6,7 +6,7 @@ import { createIssuer } from "#common/pki/issuers.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
-import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { checkTenantName, requireCluster, requireTenant } from "../shared/options/tenant-name.ts";
 import { STANDARD_OUTPUT } from "../shared/output/out-file.ts";
 import { checkedOut, deliver } from "./credentials-output.ts";
 import { checkLabel, lifetimeMsOf } from "./grant-scope-options.ts";
@@ -20,14 +20,9 @@ export async function createIssuerCommand(name: string, options: TenantIssuerOpt
   const out = checkedOut(options.out);
   const [pki, path, label] = [resolve(options.ca), resolve(options.credentials), options.label ?? ""];
   const master = await readForCopy(path);
-  if (master.tenant !== name)
-    throw new CommandError(ExitStatus.notAuthorized, `${path}: the credentials are for tenant ${master.tenant}, not ${name}`);
+  requireTenant(path, master, name);
   const issued = await createIssuer(pki, name, label, lifetimeMs);
-  if (issued.cluster !== master.cluster)
-    throw new CommandError(
-      ExitStatus.failure,
-      `${path}: the credentials are for cluster ${master.cluster}, but this CA is for cluster ${issued.cluster}`,
-    );
+  requireCluster(path, master, issued.cluster);
   const directory = dataDirectoryOf(pki);
   if (directory === null)
     throw new CommandError(

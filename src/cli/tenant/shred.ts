@@ -11,7 +11,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { isOfOtherSite } from "../shared/connect/compare-sites.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
-import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
+import { checkSameTenant, checkTenantName, requireTenant } from "../shared/options/tenant-name.ts";
 import { confirmName } from "../shared/output/confirm-name.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { TenantShredOptions } from "./options.ts";
@@ -65,9 +65,7 @@ async function identityOf(name: string, options: TenantShredOptions): Promise<Tl
   if (options.ca !== undefined) return await issueForTenant(resolve(options.ca), name);
   const credentials = options.credentials ?? findCredentials(name);
   const identity = await readTenantIdentity(credentials);
-  if (identity.tenant !== name) {
-    throw new CommandError(ExitStatus.notAuthorized, `${credentials}: the credentials are for tenant ${identity.tenant}, not ${name}`);
-  }
+  requireTenant(credentials, identity, name);
   return identity;
 }
 

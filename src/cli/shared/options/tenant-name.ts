@@ -15,3 +15,16 @@ export function checkSameTenant(name: string, option: string | undefined): void 
   if (option === undefined || option === name) return;
   throw new CommandError(ExitStatus.usage, `--tenant ${option}: the command names tenant ${name}; leave --tenant out`);
 }
+
+/** `path` names the credentials file. @throws CommandError */
+export function requireTenant(path: string, credentials: { readonly tenant: string }, tenant: string): void {
+  if (credentials.tenant === tenant) return;
+  throw new CommandError(ExitStatus.notAuthorized, `${path}: the credentials are for tenant ${credentials.tenant}, not ${tenant}`);
+}
+
+/** `cluster` is that of the CA. @throws CommandError */
+export function requireCluster(path: string, credentials: { readonly cluster: string }, cluster: string): void {
+  if (credentials.cluster === cluster) return;
+  const message = `${path}: the credentials are for cluster ${credentials.cluster}, but this CA is for cluster ${cluster}`;
+  throw new CommandError(ExitStatus.failure, message);
+}
