@@ -2,7 +2,7 @@
 
 import { mkdirSync } from "node:fs";
 import { resolve } from "node:path";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { VERSION } from "#common/version.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -34,10 +34,10 @@ export async function backupCommand(options: BackupOptions): Promise<void> {
   const { dataDir, to, keep, retries = "0", json } = options;
   const count = keep === undefined ? null : Number(keep);
   if (count !== null && (!Number.isInteger(count) || count < 1 || count > KEEP_MAX)) {
-    throw new CommandError(ExitStatus.usage, `--keep ${keep}: expected a number of backups, 1 or more`);
+    throw usageError(`--keep ${keep}: expected a number of backups, 1 or more`);
   }
   if (!/^\d+$/.test(retries) || Number(retries) > RETRIES_MAX)
-    throw new CommandError(ExitStatus.usage, `--retries ${retries}: expected a number from 0 to ${RETRIES_MAX}`);
+    throw usageError(`--retries ${retries}: expected a number from 0 to ${RETRIES_MAX}`);
   const directory = resolve(dataDir);
   const file = options.cluster === undefined ? null : fileOf({ cluster: options.cluster });
   const source = file === null ? directorySource(directory) : clusterSource(file, new DataDirectory(directory));

@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { issueOperator } from "#common/pki/certificates.ts";
 import { readCluster } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
@@ -53,6 +53,6 @@ export async function requireOutsideOwnMounts(place: string, directory: DataDire
     const cause = verdicts.includes("own")
       ? "of the site that is being backed up, so the backup would be lost with it"
       : `whose site is unknown, because ${addresses.join(", ")} does not serve it`;
-    throw new CommandError(ExitStatus.usage, `${path}: leads into ${mountpoint}, a mount ${cause}; give a directory on other storage`);
+    throw usageError(`${path}: leads into ${mountpoint}, a mount ${cause}; give a directory on other storage`);
   }
 }

@@ -2,7 +2,7 @@
 
 import { resolve } from "node:path";
 import { installCa } from "#common/pki/change-ca.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { writePlace } from "#node/chunks/place-file.ts";
 import { StoreClaim } from "#node/chunks/store-claim.ts";
@@ -48,10 +48,7 @@ export async function restoreInPlace(options: RestoreOptions): Promise<void> {
   if (authority === undefined)
     throw new UsageError("--in-place: only the lost node's CA key decrypts its backup; give your copy of its pki directory with --ca DIR");
   if (!/^(s3|rados):\/\//.test(from))
-    throw new CommandError(
-      ExitStatus.usage,
-      "--from: with --in-place, expected the node's --chunks, s3://BUCKET/PREFIX or rados://POOL/NAMESPACE",
-    );
+    throw usageError("--from: with --in-place, expected the node's --chunks, s3://BUCKET/PREFIX or rados://POOL/NAMESPACE");
   const access = accessOf({ ...options, chunks: from });
   requireOneCluster(authority.cluster, states);
   const { ca, isNew } = await chooseCa(authority, states, null);

@@ -2,7 +2,7 @@
 import { mkdtemp } from "node:fs/promises";
 import { join } from "node:path";
 import { parseQuantity, parseSize } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { adviceFor } from "./advice.ts";
@@ -23,11 +23,9 @@ interface BenchOptions {
 /** @throws CommandError, and system errors */
 export async function benchCommand(text: string, options: BenchOptions): Promise<void> {
   const size = parseSize(options.size);
-  if (size === null || size < MIB || size > SIZE_MAX_BYTES)
-    throw new CommandError(ExitStatus.usage, `--size ${options.size}: expected 1M to 1T`);
+  if (size === null || size < MIB || size > SIZE_MAX_BYTES) throw usageError(`--size ${options.size}: expected 1M to 1T`);
   const files = parseQuantity(options.files);
-  if (files === null || files < 1 || files > FILES_MAX)
-    throw new CommandError(ExitStatus.usage, `--files ${options.files}: expected 1 to ${FILES_MAX}`);
+  if (files === null || files < 1 || files > FILES_MAX) throw usageError(`--files ${options.files}: expected 1 to ${FILES_MAX}`);
   const stop = untilStopped();
   const directory = await mkdtemp(join(resolveMountpoint(text), ".kiseki-bench-"));
   try {

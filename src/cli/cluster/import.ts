@@ -1,6 +1,6 @@
 /** Implements `kiseki cluster import`: converts a single node's data directory into that of a cluster node. */
 import { resolve } from "node:path";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
@@ -17,10 +17,7 @@ import type { ClusterImportOptions } from "./options.ts";
 /** @throws CommandError */
 export function checkNodeId(nodeId: string): void {
   if (!TENANT_NAME_PATTERN.test(nodeId))
-    throw new CommandError(
-      ExitStatus.usage,
-      `--node-id ${nodeId}: use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`,
-    );
+    throw usageError(`--node-id ${nodeId}: use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`);
 }
 
 /** @throws CommandError, NodeError, and system errors */

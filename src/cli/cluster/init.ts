@@ -70,12 +70,12 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
     ca,
   });
   if (!parsed.success) {
-    throw new CommandError(ExitStatus.usage, EXPECTED[String(parsed.error.issues[0]?.path[0])] ?? parsed.error.message);
+    throw usageError(EXPECTED[String(parsed.error.issues[0]?.path[0])] ?? parsed.error.message);
   }
   const { etcd, chunks } = parsed.data;
   const access = accessOf({ ...options, chunks: chunks.startsWith("/") ? undefined : chunks });
   if (options.insecureEtcd !== true && etcd.endpoints.some(isRemoteHttp))
-    throw new CommandError(ExitStatus.usage, "--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
+    throw usageError("--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
   const file = { ...parsed.data, access };
   const { warnings: ofEtcd, notice } = await checkEtcd(file);
   const warnings = [...ofEtcd, ...(await checkStore(file))];

@@ -2,7 +2,7 @@
 import { resolve } from "node:path";
 import type { Command } from "commander";
 import { parseSeconds } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { SurvivalSettings } from "#csi/holder/survival.ts";
 
 /** The largest stop timeout is longer than any grace period of a pod, and within the range of a timer. */
@@ -31,7 +31,7 @@ export function addSurvivalOptions(command: Command): Command {
 export function survivalSettings({ kubeletDir, holder, stopTimeout, readyFile }: SurvivalOptions): SurvivalSettings {
   const stopTimeoutMs = parseSeconds(stopTimeout);
   if (stopTimeoutMs === null || stopTimeoutMs > STOP_TIMEOUT_MAX_MS)
-    throw new CommandError(ExitStatus.usage, `--stop-timeout ${stopTimeout}: expected a time of at most a day, such as 100 or 10m`);
+    throw usageError(`--stop-timeout ${stopTimeout}: expected a time of at most a day, such as 100 or 10m`);
   return {
     kubeletDirectory: resolve(kubeletDir),
     holderSocket: holder === undefined ? null : resolve(holder),

@@ -1,7 +1,7 @@
 /** Implements `kiseki du`. */
 
 import { parseQuantity } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
@@ -30,7 +30,7 @@ interface Usage extends Totals {
 /** An unreadable path is reported, and the others are still shown. @throws CommandError */
 export async function du(paths: readonly string[], options: DuOptions): Promise<void> {
   const depth = parseQuantity(options.depth);
-  if (depth === null) throw new CommandError(ExitStatus.usage, `--depth ${options.depth}: expected a number, 0 or more`);
+  if (depth === null) throw usageError(`--depth ${options.depth}: expected a number, 0 or more`);
   const { byOwner = false, physical = false } = options;
   if (byOwner && depth > 0) throw new UsageError("--by-owner shows the totals of whole trees; give it without --depth");
   const found: (Usage | OwnerUsage)[] = [];

@@ -12,7 +12,7 @@ import { type OpenNamespaces, openNamespaces } from "#client/sync/open-locations
 import { PRIVATE_DIRECTORY } from "#client/sync/tree.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
 import { createLogger } from "#common/log.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
@@ -27,7 +27,7 @@ const MEMORY_BYTES = 32 * MIB;
 export async function fsckLocation(text: string, options: FsckOptions & NodeOptions): Promise<void> {
   const given = parseGivenLocation(text);
   if (options.repair === true && given.snapshot !== null)
-    throw new CommandError(ExitStatus.usage, `${text}: a snapshot cannot be repaired; run the check without --repair`);
+    throw usageError(`${text}: a snapshot cannot be repaired; run the check without --repair`);
   await withTarget(given, options, async (target) => {
     requireMaster(options.credentials ?? text, target.credentials);
     const ns = given.snapshot === null ? target.ns : snapshotAddress(target.ns, (await findSnapshot(target, given.snapshot)).id);
@@ -63,10 +63,7 @@ async function inodeAt(target: Target, given: GivenLocation): Promise<number> {
     if (!(error instanceof FsError)) throw error;
     throw new CommandError(ExitStatus.failure, `${formatLocation(given)}: ${reasonOf(error)}; check the whole namespace`, { cause: error });
   }
-  throw new CommandError(
-    ExitStatus.usage,
-    `${formatLocation(given)}: fsck does not check ${RESERVED_NAME}; give kiseki://NAMESPACE@SNAPSHOT`,
-  );
+  throw usageError(`${formatLocation(given)}: fsck does not check ${RESERVED_NAME}; give kiseki://NAMESPACE@SNAPSHOT`);
 }
 
 function namingOf(given: Location): Naming {

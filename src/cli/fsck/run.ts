@@ -6,7 +6,7 @@ import { requireMaster } from "#client/crypto/credentials.ts";
 import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { createLogger } from "#common/log.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { passphraseSource } from "#common/process/passphrase.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
@@ -32,17 +32,11 @@ export async function fsckCommand(
 ): Promise<void> {
   const place = await mountedPlace(mountpoint, path);
   if (place.isInSnapshots)
-    throw new CommandError(
-      ExitStatus.usage,
-      `${printable(path ?? mountpoint)}: fsck does not check .kiseki/snapshots; check a mount with -o snapshot=NAME`,
-    );
+    throw usageError(`${printable(path ?? mountpoint)}: fsck does not check .kiseki/snapshots; check a mount with -o snapshot=NAME`);
   if (options.repair === true && place.namespaces?.some((ns) => parseSnapshotAddress(ns) !== null) === true)
-    throw new CommandError(ExitStatus.usage, `${place.mountpoint}: a snapshot cannot be repaired; run the check without --repair`);
+    throw usageError(`${place.mountpoint}: a snapshot cannot be repaired; run the check without --repair`);
   if (options.repair === true && namedNode !== null && !place.dataAddresses.map(formatAddress).includes(namedNode))
-    throw new CommandError(
-      ExitStatus.usage,
-      `${place.mountpoint}: not a mount of the node at ${namedNode}; omit --data-dir, or give kiseki://NAMESPACE`,
-    );
+    throw usageError(`${place.mountpoint}: not a mount of the node at ${namedNode}; omit --data-dir, or give kiseki://NAMESPACE`);
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand) ?? new GivenOptions(optionLayers()).passphrase;
   const { path: file, credentials } = await findAndUnlock({
     ...credentialsOfCommand(options, place.credentials),

@@ -1,6 +1,6 @@
 /** Implements `kiseki gc`. */
 import { resolve } from "node:path";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { GcReport } from "#common/protocol/messages.ts";
 import { NO_CHUNKS, sumReports } from "#node/maintenance/gc-report.ts";
@@ -33,10 +33,7 @@ export async function gcCommand(options: GcOptions): Promise<void> {
     return;
   }
   if (force || takeStore)
-    throw new CommandError(
-      ExitStatus.usage,
-      `${force ? "--force" : "--take-store"} is the operator's decision: give --data-dir DIR on the node's host`,
-    );
+    throw usageError(`${force ? "--force" : "--take-store"} is the operator's decision: give --data-dir DIR on the node's host`);
   if (dataAddr === undefined) throw new UsageError("give --data-dir DIR of a stopped node, or --data-addr HOST:PORT of a running one");
   await withNode({ ...options, dataAddr }, async (client, tenant) => {
     let all = NO_CHUNKS;

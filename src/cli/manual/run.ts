@@ -2,7 +2,7 @@
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Command } from "commander";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { readMounts } from "#common/process/system/mountinfo.ts";
 import { completeWords } from "./complete.ts";
@@ -18,7 +18,7 @@ export async function manCommand(program: Command, name: string | undefined, out
     return;
   }
   const page = pages.find(({ file }) => file === (name === undefined ? "kiseki.1" : `kiseki-${name}.1`) || file === `${name}.8`);
-  if (page === undefined) throw new CommandError(ExitStatus.usage, `no command ${name}; see: kiseki --help`);
+  if (page === undefined) throw usageError(`no command ${name}; see: kiseki --help`);
   if (!process.stdout.isTTY || Bun.which("man") === null) {
     process.stdout.write(page.text);
     return;

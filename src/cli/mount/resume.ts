@@ -5,14 +5,13 @@ import { DEVICE_FD, MEMORY_FD, MEMORY_NAME } from "#client/supervisor/descriptor
 import { isAbandoned, isOver } from "#client/supervisor/memory-header.ts";
 import { SupervisorProcess } from "#client/supervisor/supervisor-process.ts";
 import { orDefault } from "#common/or-default.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { FUSE_RDEV } from "#common/process/lifecycle/passed-device.ts";
 
 /** Exits when the mount ends or is replaced. The directory is not accessed: that would wait for this very mount. @throws CommandError */
 export async function resumeKilledMount(mountpoint: string): Promise<void> {
   if (!hasDescriptors())
-    throw new CommandError(
-      ExitStatus.usage,
+    throw usageError(
       `${mountpoint}: --resume needs the mount's FUSE device and memory, from its holder, as descriptors ${DEVICE_FD} and ${MEMORY_FD}`,
     );
   if (isOver(MEMORY_FD))

@@ -3,7 +3,7 @@
 import { namesOf, renameNamed } from "#client/admin/namespace-table.ts";
 import { ALL_NAMESPACES } from "#common/config/mount-config.ts";
 import { DAY_MS, parseDuration, parseSeconds } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import type { ClientInfo } from "#common/protocol/messages.ts";
@@ -18,17 +18,13 @@ const KEEP_MAX_DAYS = 3_650;
 
 function checkName(name: string): void {
   if (!NAMESPACE_NAME_PATTERN.test(name)) {
-    throw new CommandError(
-      ExitStatus.usage,
-      `${name}: not a namespace name; use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`,
-    );
+    throw usageError(`${name}: not a namespace name; use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`);
   }
 }
 
 export function checkNewName(name: string): void {
   checkName(name);
-  if (name === ALL_NAMESPACES)
-    throw new CommandError(ExitStatus.usage, `${name}: reserved, it selects all namespaces of a tenant; choose another name`);
+  if (name === ALL_NAMESPACES) throw usageError(`${name}: reserved, it selects all namespaces of a tenant; choose another name`);
 }
 
 /** Prints `result` with --json, and `text` otherwise. */
@@ -39,7 +35,7 @@ export function report({ json }: ChangeNamespaceOptions, result: object, text: s
 export async function renameNamespaceCommand(name: string, newName: string, options: ChangeNamespaceOptions): Promise<void> {
   checkName(name);
   checkNewName(newName);
-  if (newName === name) throw new CommandError(ExitStatus.usage, `${name}: the namespace already has this name`);
+  if (newName === name) throw usageError(`${name}: the namespace already has this name`);
   await withNodeAndKek(options, (client, { kek }) => renameNamed(client, kek, name, newName));
   report(
     options,
@@ -71,10 +67,10 @@ function keepSecondsOf(text: string): number {
   const ms = parseDuration(text, null);
   if (ms === null && parseSeconds(text) !== null) {
     const examples = Number(text) <= KEEP_MAX_DAYS ? `${text}d or ${text}h` : "12h or 30d";
-    throw new CommandError(ExitStatus.usage, `--keep ${text}: the number needs a unit, such as ${examples}; nothing was deleted`);
+    throw usageError(`--keep ${text}: the number needs a unit, such as ${examples}; nothing was deleted`);
   }
   if (ms === null || ms > KEEP_MAX_DAYS * DAY_MS) {
-    throw new CommandError(ExitStatus.usage, `--keep ${text}: expected a time of at most ${KEEP_MAX_DAYS} days, such as 12h or 30d`);
+    throw usageError(`--keep ${text}: expected a time of at most ${KEEP_MAX_DAYS} days, such as 12h or 30d`);
   }
   return Math.ceil(ms / 1_000);
 }

@@ -6,7 +6,7 @@ import { maxOf } from "#common/arrays.ts";
 import { optionLayers } from "#common/config/config-file.ts";
 import { ALL_NAMESPACES, GivenOptions } from "#common/config/mount-config.ts";
 import { describeEffective, parsePolicyKey, parsePolicyWords } from "#common/config/policy-values.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { type EffectivePolicy, POLICY_KEYS, type PolicyKey } from "#common/protocol/model/policy.ts";
@@ -49,7 +49,7 @@ interface ShowEffectiveOptions extends LevelOptions {
 function checkName(option: string, name: string | undefined, pattern: RegExp): string | null {
   if (name === undefined) return null;
   if (pattern.test(name) && (option !== "--namespace" || name !== ALL_NAMESPACES)) return name;
-  throw new CommandError(ExitStatus.usage, `${option} ${name}: not a name; use 1 to 64 letters and digits, with ".", "_", "-" inside`);
+  throw usageError(`${option} ${name}: not a name; use 1 to 64 letters and digits, with ".", "_", "-" inside`);
 }
 
 /** @throws CommandError if a name is invalid, or the level above it is missing */

@@ -7,7 +7,7 @@ import type { SealedGrant } from "#client/crypto/grant-keys.ts";
 import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions, type MountConfig, resolveMountConfig } from "#common/config/mount-config.ts";
 import { type GivenOption, type MountOptionName, parseMountWords } from "#common/config/mount-options.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { MountAttempts } from "../mount/attempts.ts";
@@ -93,5 +93,5 @@ function writableNamespace(grant: SealedGrant, preferred: string | null): string
   }
   if (others.length === 0) return name;
   const remedy = "name one with --results-namespace, or for a mount by the Prolog with kiseki-results:NAME";
-  throw new CommandError(ExitStatus.usage, `this grant can write several namespaces (${writable.join(", ")}); ${remedy}`);
+  throw usageError(`this grant can write several namespaces (${writable.join(", ")}); ${remedy}`);
 }

@@ -1,6 +1,6 @@
 /** Implements `kiseki run --stage`. The mount does the fetching, as for `kiseki stage`. */
 
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { datasetPath, locate } from "../shared/mounts/mounted-path.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { say } from "../shared/output/say.ts";
@@ -23,5 +23,5 @@ export async function stageDatasets(mountpoint: string, texts: readonly string[]
 function pathOfDataset(mountpoint: string, text: string): string {
   const located = [text, `${mountpoint}/${text}`].map((path) => locate(path)).find((each) => each?.mount.mountpoint === mountpoint);
   if (located != null && !namesLocation(text)) return datasetPath(located);
-  throw new CommandError(ExitStatus.usage, `--stage ${text}: expected a path from the root of ${mountpoint}, such as /train`);
+  throw usageError(`--stage ${text}: expected a path from the root of ${mountpoint}, such as /train`);
 }

@@ -12,7 +12,7 @@ import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
 import { discard } from "#common/discard.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { keptOriginText, keptPoolJson } from "../shared/output/kept-pools.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
@@ -36,7 +36,7 @@ export function keptLimits({ cacheDir, cacheShared, cacheSharedTtl, makeSpace }:
   const typed =
     cacheSharedTtl === undefined ? [] : [{ name: "cache_shared_ttl", text: cacheSharedTtl, source: "--cache-shared-ttl" } as const];
   const wantedBytes = makeSpace === undefined ? 0 : parseSize(makeSpace);
-  if (wantedBytes === null) throw new CommandError(ExitStatus.usage, `--make-space ${makeSpace}: expected a size, such as 500G`);
+  if (wantedBytes === null) throw usageError(`--make-space ${makeSpace}: expected a size, such as 500G`);
   const given = new GivenOptions(optionLayers(typed));
   return { ttl: keptTtl(given.read("cache_shared_ttl"), given.isOwn("cache_shared_ttl")), wantedBytes };
 }

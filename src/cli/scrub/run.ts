@@ -8,7 +8,7 @@ import { defaultCacheDir } from "#common/config/cache-dir.ts";
 import { directoryTemplates, optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { parseSeconds } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
@@ -47,7 +47,7 @@ export async function scrubCommand(options: ScrubCommandOptions): Promise<void> 
 function watchIntervalMs(text: string): number {
   const ms = parseSeconds(text);
   if (ms === null || ms < WATCH_MIN_MS || ms > WATCH_MAX_MS) {
-    throw new CommandError(ExitStatus.usage, `--watch ${text}: expected a time from 0.1 seconds to a day, such as 60 or 500ms`);
+    throw usageError(`--watch ${text}: expected a time from 0.1 seconds to a day, such as 60 or 500ms`);
   }
   return ms;
 }

@@ -3,14 +3,14 @@
 import { realpath, stat } from "node:fs/promises";
 import { resolve } from "node:path";
 import { withTimeout } from "#common/async/timeout.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type CommandError, usageError } from "#common/process/failure.ts";
 import { START_WAIT_MS } from "#node/chunks/disk-cache/cache-directories.ts";
 
 /** The cache disks as absolute paths. @throws CommandError */
 export async function cacheDisksOf(given: readonly string[]): Promise<string[]> {
   const real = new Set<string>();
   const check = async (text: string): Promise<void> => {
-    const refusal = (why: string): CommandError => new CommandError(ExitStatus.usage, `--chunk-cache-dir ${text}: ${why}`);
+    const refusal = (why: string): CommandError => usageError(`--chunk-cache-dir ${text}: ${why}`);
     const path = resolve(text);
     const stats = await stat(path).catch(() => null);
     if (text === "" || stats?.isDirectory() === false) throw refusal("expected a directory");

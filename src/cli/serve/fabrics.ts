@@ -1,7 +1,7 @@
 /** The fabrics that `kiseki serve` opens, from --transports and the options of fabrics. */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type CommandError, usageError } from "#common/process/failure.ts";
 import { hasDevices } from "#common/process/system/kernel-devices.ts";
 import { parseAddress } from "#common/protocol/address.ts";
 import { parseTransports, providersOf, sourceOf, TCP_DIRECT, TRANSPORT_EXPECTED } from "#common/protocol/fabric/providers.ts";
@@ -14,7 +14,7 @@ import type { ServeOptions } from "./options.ts";
 export async function fabricsOf(options: ServeOptions, host: string, tlsPort: number): Promise<ProviderStart[]> {
   const { transports } = options;
   const choice = parseTransports(transports.toLowerCase());
-  if (choice === null) throw new CommandError(ExitStatus.usage, `--transports ${transports}: expected ${TRANSPORT_EXPECTED}`);
+  if (choice === null) throw usageError(`--transports ${transports}: expected ${TRANSPORT_EXPECTED}`);
   const named = fabricInterfaceOf(options);
   const fabricOptions = fabricOptionsOf(options);
   const providers = providersOf(choice, hasDevices);
@@ -38,7 +38,7 @@ async function addressOf(host: string): Promise<string | null> {
 /** The port for tcp-direct, or 0 for any free port. @throws CommandError */
 function tcpDirectPortOf({ tcpDirectPort }: ServeOptions, isOffered: boolean, tlsPort: number): number {
   if (tcpDirectPort === undefined) return 0;
-  const refusal = (text: string): CommandError => new CommandError(ExitStatus.usage, `--tcp-direct-port ${tcpDirectPort}: ${text}`);
+  const refusal = (text: string): CommandError => usageError(`--tcp-direct-port ${tcpDirectPort}: ${text}`);
   const port = parseAddress(`host:${tcpDirectPort}`)?.port;
   if (port === undefined) throw refusal("expected a port from 1 to 65535");
   if (port === tlsPort) throw refusal("--listen has that port; choose another");

@@ -5,7 +5,7 @@ import { pageFailure } from "#common/dashboard/page-failure.ts";
 import { type PageServer, servePage } from "#common/dashboard/serve-page.ts";
 import type { Logger } from "#common/log.ts";
 import { readCluster } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { nodeCounters, nodePage } from "#node/monitoring/node-page.ts";
 import type { StorageNode } from "#node/storage-node.ts";
@@ -15,7 +15,7 @@ import type { ServeOptions } from "./options.ts";
 export function pageAddress({ http }: ServeOptions): Address | null {
   if (http === undefined) return null;
   const address = parseHttpAddress(http);
-  if (address === null) throw new CommandError(ExitStatus.usage, `--http ${http}: expected [HOST:]PORT, such as 9401`);
+  if (address === null) throw usageError(`--http ${http}: expected [HOST:]PORT, such as 9401`);
   return address;
 }
 

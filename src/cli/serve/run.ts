@@ -10,7 +10,7 @@ import { parseSeconds, parseSize } from "#common/config/syntax/units.ts";
 import { pageFailure } from "#common/dashboard/page-failure.ts";
 import { createLogger, reopenLog } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped, whileServing } from "#common/process/lifecycle/stop-signal.ts";
 import { machineSize } from "#common/process/system/machine-size.ts";
 import { type Address, formatAddress, requireAddress } from "#common/protocol/address.ts";
@@ -43,7 +43,7 @@ function parseListen(text: string): { host: string; port: number } {
   const match = /^(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]*))(?::(\d{1,5}))?$/.exec(text);
   const port = Number(match?.[3] ?? 9100);
   if (match === null || port > 65_535)
-    throw new CommandError(ExitStatus.usage, `--listen ${text}: expected HOST:PORT, such as 0.0.0.0:9100, with a port up to 65535`);
+    throw usageError(`--listen ${text}: expected HOST:PORT, such as 0.0.0.0:9100, with a port up to 65535`);
   return { host: match[1] ?? (match[2] || "0.0.0.0"), port };
 }
 
@@ -135,15 +135,11 @@ function clusterOf(options: ServeOptions, host: string): StorageNodeOptions["clu
   if (options.restored === true) throw new UsageError("--restored is for a single node; start a cluster node with an empty data directory");
   const node = options.nodeId ?? hostname();
   if (!TENANT_NAME_PATTERN.test(node))
-    throw new CommandError(
-      ExitStatus.usage,
-      `--node-id ${node}: use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`,
-    );
+    throw usageError(`--node-id ${node}: use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`);
   if (options.advertise === undefined && /^[0.:]+$/.test(host))
     throw new UsageError("--advertise HOST:PORT is needed: clients cannot connect to the wildcard address of --listen");
   const addresses = options.advertise === undefined ? [] : parseAddresses(options.advertise);
-  if (addresses === null || addresses.length > 1)
-    throw new CommandError(ExitStatus.usage, `--advertise ${options.advertise}: expected HOST:PORT`);
+  if (addresses === null || addresses.length > 1) throw usageError(`--advertise ${options.advertise}: expected HOST:PORT`);
   const address = addresses[0] === undefined ? null : formatAddress(addresses[0]);
   try {
     return { file: readClusterFile(resolve(options.cluster)), node, address };
@@ -164,15 +160,11 @@ export async function serve(options: ServeOptions): Promise<void> {
   const { host, port } = parseListen(options.listen);
   const gcGraceMs = parseSeconds(options.gcGrace);
   const scrubBytesPerSecond = options.scrubRate === undefined ? undefined : parseSize(options.scrubRate);
-  if (scrubBytesPerSecond === null)
-    throw new CommandError(ExitStatus.usage, `--scrub-rate ${options.scrubRate}: expected bytes per second, such as 20M`);
-  if (gcGraceMs === null) throw new CommandError(ExitStatus.usage, `--gc-grace ${options.gcGrace}: expected a time, such as 30m or 1h`);
+  if (scrubBytesPerSecond === null) throw usageError(`--scrub-rate ${options.scrubRate}: expected bytes per second, such as 20M`);
+  if (gcGraceMs === null) throw usageError(`--gc-grace ${options.gcGrace}: expected a time, such as 30m or 1h`);
   const metadataBackupIntervalMs = parseSeconds(options.metadataBackupInterval);
   if (metadataBackupIntervalMs === null)
-    throw new CommandError(
-      ExitStatus.usage,
-      `--metadata-backup-interval ${options.metadataBackupInterval}: expected a time, such as 15m, or 0`,
-    );
+    throw usageError(`--metadata-backup-interval ${options.metadataBackupInterval}: expected a time, such as 15m, or 0`);
   const fabrics = await fabricsOf(options, host, port);
   if (options.verify === true) {
     await verify(dataDir, options.cluster);

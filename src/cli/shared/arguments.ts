@@ -1,7 +1,7 @@
 /** Guards against misreading the command line: invalid UTF-8, and repeated options. */
 import { readFileSync } from "node:fs";
 import type { Command } from "commander";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { pathText } from "#common/protocol/codec/path-text.ts";
 
@@ -18,7 +18,7 @@ export function exactArguments(): string[] {
 export function requireUtf8(text: string, option?: string): void {
   if (text.isWellFormed()) return;
   const given = option === undefined ? text : `${option} ${text}`;
-  throw new CommandError(ExitStatus.usage, `${given}: not valid UTF-8; only files inside a mount can have such names, so choose another`);
+  throw usageError(`${given}: not valid UTF-8; only files inside a mount can have such names, so choose another`);
 }
 
 /** Whether an argument looks like USER:PASSWORD@HOST, with or without a scheme, or etcdctl's NAME:PASSWORD. */

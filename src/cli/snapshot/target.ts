@@ -65,8 +65,7 @@ export function parseArguments(
 /** @throws CommandError */
 export function checkName(name: string, what: "snapshot name" | "tag"): void {
   if (SNAPSHOT_NAME_PATTERN.test(name)) return;
-  throw new CommandError(
-    ExitStatus.usage,
+  throw usageError(
     `${printable(name)}: not a ${what}; use 1 to 128 of A-Z, a-z, 0-9, ".", "_", ":", "+", "-", beginning with a letter or digit`,
   );
 }
@@ -89,7 +88,7 @@ export async function withTarget<T>(where: Where, options: SnapshotOptions, work
   const { mountpoint, namespaces } = place;
   const [shown] = namespaces ?? [];
   if (shown === undefined || namespaces?.length !== 1)
-    throw new CommandError(ExitStatus.usage, `${mountpoint}: shows several namespaces; give the directory of one: ${mountpoint}/NAMESPACE`);
+    throw usageError(`${mountpoint}: shows several namespaces; give the directory of one: ${mountpoint}/NAMESPACE`);
   const connection = connectionOf(place, options);
   const ns = namespaceOf(shown);
   const mount = { ...place, isSnapshot: ns !== shown };

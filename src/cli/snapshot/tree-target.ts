@@ -13,7 +13,7 @@ import { typeAt } from "#client/sync/restore.ts";
 import { nameOf } from "#client/sync/tree.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
 import { createLogger } from "#common/log.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { dirname, pathBytes } from "#common/protocol/codec/path-text.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
@@ -78,7 +78,7 @@ export async function withTreeTarget<T>(
 }
 
 function reservedError(shown: string): CommandError {
-  return new CommandError(ExitStatus.usage, `${shown}: ${RESERVED_NAME} is not part of a snapshot; give the path in the live tree`);
+  return usageError(`${shown}: ${RESERVED_NAME} is not part of a snapshot; give the path in the live tree`);
 }
 
 async function currentName({ node, credentials: { kek, grant }, ns }: Target): Promise<string> {

@@ -10,7 +10,7 @@ import type { Credentials } from "#client/crypto/credentials.ts";
 import type { StageDaemonReady } from "#client/daemon/stage-daemon.ts";
 import type { ClientConfig, GivenOptions } from "#common/config/mount-config.ts";
 import { resolveClientConfig } from "#common/config/mount-config.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
 import { writableLogFile } from "#common/process/lifecycle/default-log.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
@@ -80,7 +80,7 @@ async function findDaemon({ config, tenant, paths, namespace, isTreeNamed, id }:
     throw new CommandError(ExitStatus.failure, `pool ${id} is in use (${userOf(pool.place)}): to stage into it, leave --daemon out`);
   }
   if (pool !== undefined && !hasNamespace(pool))
-    throw new CommandError(ExitStatus.usage, `pool ${id} is not known to stage from namespace ${namespace} alone; leave --pool out`);
+    throw usageError(`pool ${id} is not known to stage from namespace ${namespace} alone; leave --pool out`);
   if (pool !== undefined) requireTree(pool, config.snapshot);
   return pool ?? null;
 }

@@ -5,7 +5,7 @@ import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import type { GivenOption } from "#common/config/mount-options.ts";
 import { parseMountSpec } from "#common/config/mount-spec.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import type { NamedDataset } from "./datasets.ts";
@@ -23,18 +23,17 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
   const other = locations.find(({ namespace, snapshot }) => namespace !== root || snapshot !== given.read("snapshot"));
   if (other !== undefined) {
     const cause = `the daemon would stage from ${treeOf(given.read("snapshot"))} of ${given.require("namespace")}`;
-    throw new CommandError(ExitStatus.usage, `${formatLocation(other)}: ${cause}; name only one namespace and snapshot`);
+    throw usageError(`${formatLocation(other)}: ${cause}; name only one namespace and snapshot`);
   }
   for (const { source, mountpoint } of mounts) {
     const own = new GivenOptions([parseMountSpec(source)]);
     const snapshot = findMount(mountpoint)?.snapshot ?? null;
     if (snapshot !== given.read("snapshot")) {
       const conflict = `${mountpoint} shows ${treeOf(snapshot)}, but the daemon would stage from ${treeOf(given.read("snapshot"))}`;
-      throw new CommandError(ExitStatus.usage, `${conflict}; give the path from the mount's root instead`);
+      throw usageError(`${conflict}; give the path from the mount's root instead`);
     }
     if (own.read("tenant") === given.read("tenant") && rootOf(own.require("namespace")) === root) continue;
-    throw new CommandError(
-      ExitStatus.usage,
+    throw usageError(
       `${mountpoint} shows ${source}, but the daemon would stage from another tenant or namespace; give the path from the mount's root instead`,
     );
   }

@@ -3,7 +3,7 @@ import { basename, dirname } from "node:path";
 import { deleteUnused } from "#client/cache/kept/kept-deletion.ts";
 import { KEPT_ID_PATTERN } from "#client/cache/kept/kept-directory.ts";
 import { ownDirectories } from "#client/cache/kept/own-directories.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { keptOriginText, keptPoolJson, keptUseText } from "../shared/output/kept-pools.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
@@ -30,8 +30,7 @@ export async function showKept(given: string | null, { tenant, id }: PoolFilter,
 /** `text` is the pool's id, or the path that --keep has printed. @throws CommandError */
 export async function deleteKept(given: string | null, text: string): Promise<void> {
   const id = basename(text).toLowerCase();
-  if (!KEPT_ID_PATTERN.test(id))
-    throw new CommandError(ExitStatus.usage, `--delete-kept ${text}: expected 32 hexadecimal digits; see: kiseki stage --status`);
+  if (!KEPT_ID_PATTERN.test(id)) throw usageError(`--delete-kept ${text}: expected 32 hexadecimal digits; see: kiseki stage --status`);
   using opened = new DisposableStack();
   for (const directory of await ownDirectories(text.includes("/") ? dirname(text) : given, opened)) {
     const entry = (await directory.list()).find((each) => each.id === id);

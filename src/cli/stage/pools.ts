@@ -4,7 +4,7 @@ import { CacheDirectory, type PoolPlace } from "#client/cache/pool/cache-directo
 import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
 import { ControlClient, ControlUnreachable } from "#client/control/client.ts";
 import { CONTROL_SOCKET, type PoolStatus } from "#client/control/control.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { printable } from "#common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 
@@ -72,8 +72,7 @@ export function treeOf(snapshot: string | null | undefined): string {
 /** @param snapshot null: the live tree @throws CommandError if the pool's process would stage other data */
 export function requireTree({ place, status }: ReachedPool, snapshot: string | null): void {
   if ((status.snapshot ?? null) === snapshot) return;
-  throw new CommandError(
-    ExitStatus.usage,
+  throw usageError(
     `pool ${place.id} stages from ${treeOf(status.snapshot)}, not from ${treeOf(snapshot)}; choose another pool, or start one with --daemon`,
   );
 }

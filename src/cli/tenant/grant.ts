@@ -5,7 +5,7 @@ import { type IssuedGrant, issueGrant, signGrant, type WantedGrant } from "#clie
 import { withClient } from "#client/assembly/with-client.ts";
 import { describeCertificate } from "#common/pki/certificates.ts";
 import { issueForTenant, readSigner } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import type { ListedGrant } from "#common/protocol/messages.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNodeAndKek } from "../shared/connect/with-node.ts";
@@ -53,8 +53,7 @@ async function withCa(pki: string, tenant: string, options: TenantGrantOptions, 
   const { cluster, ca } = readSigner(pki, tenant);
   const operator = await issueForTenant(pki, tenant);
   const { dataAddr } = options;
-  if (dataAddr === undefined)
-    throw new CommandError(ExitStatus.usage, `no storage node is running with ${pki}; start it, or give --data-addr HOST:PORT`);
+  if (dataAddr === undefined) throw usageError(`no storage node is running with ${pki}; start it, or give --data-addr HOST:PORT`);
   const issued = await withNodeAndKek({ ...options, dataAddr, tenant }, (node, master) => {
     if (master.cluster !== cluster)
       throw new CommandError(ExitStatus.failure, `the credentials are for cluster ${master.cluster}, but ${pki} is for cluster ${cluster}`);

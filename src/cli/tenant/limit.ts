@@ -6,7 +6,7 @@ import { limitNamespace } from "#client/admin/namespace-limits.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
 import { issueForTenant } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { COUNTED } from "#common/protocol/messages/space.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
@@ -39,10 +39,7 @@ export async function limitTenantCommand(name: string, options: TenantLimitOptio
   if (namespace !== undefined && directory !== null && existsSync(directory.member)) {
     const dataAddr = await nodeAddressOf(directory);
     if (dataAddr === null)
-      throw new CommandError(
-        ExitStatus.usage,
-        "a cluster keeps its namespaces in etcd: start this node, or give --data-addr HOST:PORT with --ca DIR",
-      );
+      throw usageError("a cluster keeps its namespaces in etcd: start this node, or give --data-addr HOST:PORT with --ca DIR");
     const { dataDir: _replaced, ...others } = options;
     await limitTenantCommand(name, { ...others, dataAddr, ca: directory.pki });
   } else if (namespace !== undefined && directory !== null) {

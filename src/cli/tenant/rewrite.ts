@@ -4,7 +4,7 @@ import type { Credentials } from "#client/crypto/credentials.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
 import { createLogger } from "#common/log.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
@@ -19,7 +19,7 @@ const RATE_MIN_BYTES = 64 * 1024;
 export function parseRate(text: string): number {
   const rate = parseSize(text);
   if (rate !== null && rate >= RATE_MIN_BYTES) return rate;
-  throw new CommandError(ExitStatus.usage, `--rate ${text}: expected bytes per second, 64K or more, such as 20M`);
+  throw usageError(`--rate ${text}: expected bytes per second, 64K or more, such as 20M`);
 }
 
 /** `isNewKey` says that this command started the newest epoch. @throws CommandError, TransportError, NodeError, IntegrityError */

@@ -2,7 +2,7 @@
 import { traceLinks } from "#client/sync/follow-links.ts";
 import { formatLocation, type GivenLocation, parseGivenLocation } from "#client/sync/location.ts";
 import type { OpenNamespaces } from "#client/sync/open-locations.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { withLocations } from "../shared/connect/with-locations.ts";
 import { reportEntryFailure } from "../shared/output/entry-failure.ts";
 import { requireRoot } from "../shared/places/at-location.ts";
@@ -14,10 +14,7 @@ import type { TrashAccess, TrashTarget } from "./options.ts";
 export async function withTrashAt(text: string, access: TrashAccess, work: (target: TrashTarget) => Promise<void>): Promise<void> {
   const [top, to] = [parseGivenLocation(text), parseGivenLocation(access.to ?? text)];
   if (to.namespace !== top.namespace)
-    throw new CommandError(
-      ExitStatus.usage,
-      `--to ${access.to}: not in namespace ${top.namespace}; restore it there, then copy it with kiseki sync`,
-    );
+    throw usageError(`--to ${access.to}: not in namespace ${top.namespace}; restore it there, then copy it with kiseki sync`);
   const use = async (namespaces: OpenNamespaces): Promise<void> => {
     const resolve = async (given: GivenLocation): Promise<Subject> => {
       const { location } = await traceLinks(namespaces, given, false);

@@ -9,7 +9,7 @@ import {
   type UserCommand,
 } from "#client/control/user-commands.ts";
 import { parseDuration } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, reportFailure, usageError } from "#common/process/failure.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
@@ -135,6 +135,6 @@ async function runJob<S extends z.ZodType>(
 function parseSince(text: string | undefined): number {
   if (text === undefined) return 0;
   const ms = parseDuration(text, null);
-  if (ms === null) throw new CommandError(ExitStatus.usage, `--since ${text}: expected a time with a unit, such as 30m or 2d`);
+  if (ms === null) throw usageError(`--since ${text}: expected a time with a unit, such as 30m or 2d`);
   return Date.now() - ms;
 }

@@ -7,7 +7,7 @@ import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { failureOf } from "#client/assembly/error-messages.ts";
 import { pollUntil } from "#common/async/poll.ts";
-import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, reportFailure, usageError } from "#common/process/failure.ts";
 import { keepChildrenInGroup } from "#common/process/lifecycle/child-group.ts";
 import { printable } from "#common/process/printable.ts";
 import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
@@ -48,7 +48,7 @@ export async function umountHelper([target, ...flags]: readonly string[]): Promi
   restorePath();
   keepChildrenInGroup();
   try {
-    if (target === undefined || target.startsWith("-")) throw new CommandError(ExitStatus.usage, USAGE);
+    if (target === undefined || target.startsWith("-")) throw usageError(USAGE);
     // umount(8) has resolved the links, and refuses -t from a user.
     const { status, output } = await flushAndUnmount({
       mountpoint: target.isWellFormed() ? resolve(target) : target,

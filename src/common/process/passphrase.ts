@@ -3,7 +3,7 @@ import { isUtf8 } from "node:buffer";
 import { closeSync, fstatSync, openSync, readSync, writeSync } from "node:fs";
 import { closing } from "#common/closing.ts";
 import { firstLine } from "./byte-order-mark.ts";
-import { CommandError, ExitStatus } from "./failure.ts";
+import { CommandError, ExitStatus, usageError } from "./failure.ts";
 import { isPrivateFile } from "./private-file.ts";
 
 /** Bytes of a passphrase file at most: a longer one is some other file. */
@@ -21,8 +21,7 @@ export type PassphraseSource = { readonly file: string } | { readonly command: s
  * @throws CommandError if both were
  */
 export function passphraseSource(file: string | undefined, command: string | undefined, option = "--passphrase"): PassphraseSource | null {
-  if (file !== undefined && command !== undefined)
-    throw new CommandError(ExitStatus.usage, `give either ${option}-file or ${option}-command`);
+  if (file !== undefined && command !== undefined) throw usageError(`give either ${option}-file or ${option}-command`);
   return file !== undefined ? { file } : command !== undefined ? { command } : null;
 }
 
@@ -138,6 +137,6 @@ export function askPassphrase(prompt: string): Buffer {
 /** Asks twice, since the input is hidden. @throws CommandError as askPassphrase does, and if the two differ */
 export function askNewPassphrase(prompt: string): Buffer {
   const passphrase = askPassphrase(prompt);
-  if (!passphrase.equals(askPassphrase("Once more: "))) throw new CommandError(ExitStatus.usage, "the passphrases differ");
+  if (!passphrase.equals(askPassphrase("Once more: "))) throw usageError("the passphrases differ");
   return passphrase;
 }

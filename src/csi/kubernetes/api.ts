@@ -11,7 +11,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { pushAll } from "#common/arrays.ts";
 import { messageOf } from "#common/message-of.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 
 export const SERVICE_ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -62,7 +62,7 @@ export class KubernetesApi {
   static inCluster(directory: string): KubernetesApi {
     const { KUBERNETES_SERVICE_HOST: host = "", KUBERNETES_SERVICE_PORT: port = "" } = process.env;
     if (host === "" || !/^\d+$/.test(port))
-      throw new CommandError(ExitStatus.usage, "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set; run this in a pod");
+      throw usageError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set; run this in a pod");
     return new KubernetesApi(`https://${formatAddress({ host, port: Number(port) })}`, directory);
   }
 

@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { withClient } from "#client/assembly/with-client.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
 import { issueForTenant, listTenants } from "#common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
@@ -13,7 +13,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
  */
 export async function asOperator<T>(ca: string, dataAddr: string, work: (client: NodeClient) => Promise<T>): Promise<T> {
   const addresses = parseAddresses(dataAddr);
-  if (addresses === null) throw new CommandError(ExitStatus.usage, `--data-addr ${dataAddr}: expected HOST:PORT[,HOST:PORT]`);
+  if (addresses === null) throw usageError(`--data-addr ${dataAddr}: expected HOST:PORT[,HOST:PORT]`);
   const directory = resolve(ca);
   const tls = await issueForAny(directory);
   return await withClient(addresses.map(formatAddress), tls, work);

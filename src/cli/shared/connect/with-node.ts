@@ -5,7 +5,7 @@ import { findAndUnlock } from "#client/assembly/open-credentials.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { type Credentials, requireMaster } from "#client/crypto/credentials.ts";
 import { parseAddresses } from "#common/config/syntax/address.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { passphraseSource } from "#common/process/passphrase.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
@@ -71,5 +71,5 @@ export async function withCredentials<T>(
 export function nodeAddresses(text: string): string[] {
   const addresses = parseAddresses(text);
   if (addresses !== null) return addresses.map(formatAddress);
-  throw new CommandError(ExitStatus.usage, `--data-addr ${text}: expected HOST:PORT[,HOST:PORT], with ports from 1 to 65535`);
+  throw usageError(`--data-addr ${text}: expected HOST:PORT[,HOST:PORT], with ports from 1 to 65535`);
 }

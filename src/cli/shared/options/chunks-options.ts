@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { CHUNKS_EXPECTED, ENDPOINT_PATTERN, parseChunksPlace, REGION_PATTERN } from "#common/config/chunks-place.ts";
 import { isRemoteHttp } from "#common/config/loopback.ts";
 import { parseSize } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { ChunkStoreOptions } from "#node/chunks/open-stores.ts";
 import type { StoredAccess } from "#node/chunks/place-file.ts";
 import { UsageError } from "../usage-error.ts";
@@ -22,9 +22,9 @@ export interface ChunksOptions {
 /** @throws CommandError: malformed, or plain HTTP to another host without --insecure-store */
 function checkS3Endpoint(endpoint: string | undefined, insecure = false): void {
   if (endpoint === undefined) return;
-  if (!ENDPOINT_PATTERN.test(endpoint)) throw new CommandError(ExitStatus.usage, "--s3-endpoint: expected http(s)://HOST[:PORT]");
+  if (!ENDPOINT_PATTERN.test(endpoint)) throw usageError("--s3-endpoint: expected http(s)://HOST[:PORT]");
   if (!insecure && isRemoteHttp(endpoint))
-    throw new CommandError(ExitStatus.usage, `--s3-endpoint ${endpoint}: not encrypted; use https://, or give --insecure-store`);
+    throw usageError(`--s3-endpoint ${endpoint}: not encrypted; use https://, or give --insecure-store`);
 }
 
 /**
@@ -45,13 +45,13 @@ export function chunksOf(options: ChunksOptions, defaults: StoredAccess = {}): C
   const { chunks, s3Endpoint, s3Region, s3Credentials, cephConf, cephUser, chunkCacheMax = "0" } = options;
   const place = chunks === undefined ? undefined : parseChunksPlace(chunks);
   // A URL with a user and password is rejected too: the process list would show them.
-  if (place === null) throw new CommandError(ExitStatus.usage, `--chunks: expected ${CHUNKS_EXPECTED}`);
+  if (place === null) throw usageError(`--chunks: expected ${CHUNKS_EXPECTED}`);
   const insecure = options.insecureStore ?? defaults.insecure;
   checkS3Endpoint(s3Endpoint, insecure);
   if (s3Region !== undefined && !REGION_PATTERN.test(s3Region))
-    throw new CommandError(ExitStatus.usage, "--s3-region: expected the name of a region, such as eu-west-1");
+    throw usageError("--s3-region: expected the name of a region, such as eu-west-1");
   const cacheMaxBytes = parseSize(chunkCacheMax);
-  if (cacheMaxBytes === null) throw new CommandError(ExitStatus.usage, `--chunk-cache-max ${chunkCacheMax}: expected a size, such as 100G`);
+  if (cacheMaxBytes === null) throw usageError(`--chunk-cache-max ${chunkCacheMax}: expected a size, such as 100G`);
   return {
     place,
     cacheMaxBytes,

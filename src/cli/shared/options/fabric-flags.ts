@@ -1,7 +1,7 @@
 /** --fabric-pkey, --fabric-sl, --fabric-tclass and --fabric-auth-key for commands that take no mount options. */
 import { type Command, Option } from "commander";
 import { longOption } from "#common/config/mount-options.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { FABRIC_OPTIONS, FABRIC_VALUES, type FabricOptionName, type FabricOptions } from "#common/protocol/fabric/options.ts";
 
 export interface FabricFlags {
@@ -19,7 +19,7 @@ export function addFabricFlags(command: Command): void {
 function parsed<T>(name: FabricOptionName, text: string | undefined, [expected, parse]: readonly [string, (text: string) => T | null]) {
   if (text === undefined || text === "") return null;
   const value = parse(text);
-  if (value === null) throw new CommandError(ExitStatus.usage, `${longOption(name)} ${text}: expected ${expected}`);
+  if (value === null) throw usageError(`${longOption(name)} ${text}: expected ${expected}`);
   return value;
 }
 

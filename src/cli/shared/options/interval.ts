@@ -1,6 +1,6 @@
 /** Interval and count options of commands that poll. */
 import { parseQuantity, parseSeconds } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 
 /** Faster polling would mostly measure itself. */
 const INTERVAL_MIN_MS = 100;
@@ -11,7 +11,7 @@ export function parseInterval(option: string, text: string, maxMs = INTERVAL_MAX
   const ms = parseSeconds(text);
   if (ms === null || ms < INTERVAL_MIN_MS || ms > maxMs) {
     const most = maxMs === INTERVAL_MAX_MS ? "a day" : `${maxMs / 1_000} seconds`;
-    throw new CommandError(ExitStatus.usage, `${option} ${text}: expected a time from 0.1 seconds to ${most}, such as 2 or 500ms`);
+    throw usageError(`${option} ${text}: expected a time from 0.1 seconds to ${most}, such as 2 or 500ms`);
   }
   return ms;
 }
@@ -19,6 +19,6 @@ export function parseInterval(option: string, text: string, maxMs = INTERVAL_MAX
 /** @throws CommandError */
 export function parseCount(option: string, text: string): number {
   const count = parseQuantity(text);
-  if (count === null || count < 1) throw new CommandError(ExitStatus.usage, `${option} ${text}: expected a number, 1 or more`);
+  if (count === null || count < 1) throw usageError(`${option} ${text}: expected a number, 1 or more`);
   return count;
 }

@@ -1,7 +1,7 @@
 /** Parses the limits of a quota. */
 import { parseQuantity, parseSize } from "#common/config/syntax/units.ts";
 import { parseWord } from "#common/config/syntax/words.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import type { Counted } from "#common/protocol/messages.ts";
 
 /** A limit from the command line: undefined if it was not given, or null for no limit. */
@@ -20,6 +20,6 @@ function limitOf(option: string, text: string | undefined, parse: (text: string)
   if (text === undefined) return undefined;
   if (parseWord(["none"], text) !== null) return null;
   const value = parse(text);
-  if (value === null) throw new CommandError(ExitStatus.usage, `${option} ${text}: expected a number such as ${such}, or none`);
+  if (value === null) throw usageError(`${option} ${text}: expected a number such as ${such}, or none`);
   return value;
 }

@@ -1,19 +1,16 @@
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 
 /** Call this first, so that a typo gets the same error in every command. @throws CommandError */
 export function checkTenantName(name: string): void {
   if (TENANT_NAME_PATTERN.test(name)) return;
-  throw new CommandError(
-    ExitStatus.usage,
-    `${name}: not a tenant name; use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`,
-  );
+  throw usageError(`${name}: not a tenant name; use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`);
 }
 
 /** Checks --tenant for commands whose argument names the tenant. @throws CommandError if --tenant names another */
 export function checkSameTenant(name: string, option: string | undefined): void {
   if (option === undefined || option === name) return;
-  throw new CommandError(ExitStatus.usage, `--tenant ${option}: the command names tenant ${name}; leave --tenant out`);
+  throw usageError(`--tenant ${option}: the command names tenant ${name}; leave --tenant out`);
 }
 
 /** `path` names the credentials file. @throws CommandError */

@@ -2,7 +2,7 @@
 import type { Argument, Command, Option } from "commander";
 import { expandHome } from "#common/config/syntax/accounts.ts";
 import { parseWord } from "#common/config/syntax/words.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { requireResolvable } from "#common/process/lifecycle/working-directory.ts";
 import { STANDARD_ERROR } from "#common/process/standard-error.ts";
 
@@ -21,7 +21,7 @@ function pathOf(text: string, target: Option | Argument, placeholder: string): s
   if (text !== "-" || !OWN_FILE_PLACEHOLDER.test(placeholder)) return path;
   const label = "flags" in target ? `--${target.name()}` : placeholder;
   if (placeholder.toLowerCase() === "file" && STREAM_OPTIONS.includes(label)) return label === "--log-file" ? STANDARD_ERROR : text;
-  throw new CommandError(ExitStatus.usage, `${label} -: this cannot be standard input or output; give a path, or ./- for that name`);
+  throw usageError(`${label} -: this cannot be standard input or output; give a path, or ./- for that name`);
 }
 
 function normalize(target: Option | Argument, placeholder: string): void {

@@ -1,7 +1,7 @@
 /** The arguments of `kiseki ls` and `kiseki cat`. They read a path through its mount, with the user's permissions and no credentials. */
 import { type GivenLocation, isLocation, parseGivenLocation } from "#client/sync/location.ts";
 import type { OpenNamespaces } from "#client/sync/open-locations.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { withLocationsToRead } from "../connect/with-locations.ts";
 import { locate } from "../mounts/mounted-path.ts";
 import type { NodeOptions } from "../options/node-options.ts";
@@ -16,7 +16,7 @@ export interface Printer {
 
 function parse(text: string): string | GivenLocation {
   if (isLocation(text)) return parseGivenLocation(text);
-  if (text === "" || locate(text) === null) throw new CommandError(ExitStatus.usage, `${text}: expected ${PLACE_HELP}`);
+  if (text === "" || locate(text) === null) throw usageError(`${text}: expected ${PLACE_HELP}`);
   return text;
 }
 

@@ -9,7 +9,7 @@
  * Object stores may be nested in each other, because a store deletes only keys of one depth. Ceph pools hold no backups.
  */
 import { basename } from "node:path";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type CommandError, usageError } from "#common/process/failure.ts";
 import type { Place, StoreKind } from "./place.ts";
 
 /** The name of a backup in points/, which is its time. */
@@ -24,7 +24,7 @@ export const BACKUP_AREAS: Readonly<Record<Place["kind"], readonly string[]>> = 
 };
 
 export function badPlace({ name }: Place, reason: string): CommandError {
-  return new CommandError(ExitStatus.usage, `${name}: ${reason}`);
+  return usageError(`${name}: ${reason}`);
 }
 
 function inside(place: Place, outer: Place, holder: StoreKind | "backup"): CommandError {

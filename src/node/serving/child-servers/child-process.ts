@@ -1,7 +1,7 @@
 /** Runs a chunk server as a process of this binary: both ends. */
 import { EventEmitter } from "node:events";
 import { discard } from "#common/discard.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { usageError } from "#common/process/failure.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
 import { dieWithParent } from "#ffi/libc/protect.ts";
@@ -40,7 +40,7 @@ export function spawnServer(index: number): StartedServer {
 
 /** The body of `kiseki chunk-server`. Resolves when the process must exit. @throws CommandError */
 export async function runServer(): Promise<void> {
-  if (process.send === undefined) throw new CommandError(ExitStatus.usage, "only a node starts a chunk server: run kiseki serve");
+  if (process.send === undefined) throw usageError("only a node starts a chunk server: run kiseki serve");
   dieWithParent();
   const ended = Promise.withResolvers<void>();
   const channel: Channel = {
