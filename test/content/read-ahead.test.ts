@@ -27,8 +27,8 @@ test("read-ahead fetches the next records of a stride, and not its gaps", async 
   const firstBlockOfEachMib =
     "import os, sys; fd = os.open(sys.argv[1], os.O_RDONLY); [os.pread(fd, 65536, i << 20) for i in range(1, 41)]";
   await runOk("python3", ["-c", firstBlockOfEachMib, `${mount.path}/f`]);
-  await untilStats(mount, ({ reads }) => reads.misses >= 50);
-  expect((await cacheStats(mount)).reads.misses).toBe(50);
+  await untilStats(mount, ({ reads }) => reads.misses >= 48);
+  expect((await cacheStats(mount)).reads.misses).toBe(48);
 });
 
 /** Reads the parts of a file alternately, each through its own handle, as a data loader's workers do. */

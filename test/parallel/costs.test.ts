@@ -141,6 +141,33 @@ test("one of 32 ranks fetches little more than the blocks of its own records", a
 
 const REQUESTS = "duration_seconds_count";
 
+test("interleaved records of four mounts are read in few requests, by one rank and as a whole", async () => {
+  const records = 300;
+  const layout = py`
+    import random
+    SIZE = 47008
+    def record(i): return random.Random(i).randbytes(SIZE)
+  `;
+  const write = py`
+    def work(rank, mount):
+        fd = os.open(f"{mount}/interleaved", os.O_RDWR | os.O_CREAT)
+        barrier.wait()
+        for i in range(rank, 4 * ${records}, 4): os.pwrite(fd, record(i), i * SIZE)
+        os.fsync(fd)
+    on_each(work)
+  `;
+  await job(`${layout}\n${write}`, mounts.slice(0, 4));
+  for (const [index, ranks] of [4, 1].entries()) {
+    const read = py`
+      fd = os.open(f"{MOUNTS[0]}/interleaved", os.O_RDONLY)
+      for i in range(1, 4 * ${records}, ${ranks}): assert os.pread(fd, SIZE, i * SIZE) == record(i)
+    `;
+    const grown = await job(`${layout}\n${read}`, mounts.slice(4 + index, 5 + index));
+    // A request for each block of 64 KiB would be two to three for each record of a rank.
+    expect(grown(REQUESTS, 'operation="chunkGet"') / records).toBeWithin(0.03, 0.75);
+  }
+});
+
 test("POSIX order costs a file's only user no request, except one to write an existing file", async () => {
   await using posix = await TestMount.mount(node, SMALL_MOUNT);
   await using closeToOpen = await TestMount.mount(node, { args: [...SMALL_MOUNT.args, "-o", "consistency=cto"] });

@@ -1,13 +1,17 @@
 /** Reads ahead of a file's runs, as far as ../read/runs.ts forecasts and the budget allows. It skips the bytes that have been read. */
 import { discard } from "#common/discard.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { type ByteRange, hull } from "#common/protocol/model/byte-ranges.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { type RegionSpan, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
 import { type BlockFetcher, cacheKey, type FetchMode } from "../read/fetch.ts";
 import { loadRegionList } from "../read/regions.ts";
 import type { Forecast, Run } from "../read/runs.ts";
+import type { ChunkSource } from "../records/composition.ts";
 import type { PrefetchBudget } from "./budget.ts";
+
+type ChunkPiece = ByteRange & { readonly source: ChunkSource };
 
 export class StreamPrefetch {
   readonly #fetcher: BlockFetcher;
@@ -58,7 +62,7 @@ export class StreamPrefetch {
       const gapEnd = Math.min(runs[index + 1]?.start ?? end, end);
       for (const span of regionSpans(before.aheadEnd, gapEnd - before.aheadEnd)) {
         if (!inode.content.isRegionKnown(span.region)) return span.region;
-        prefetchSpan(this.#fetcher, inode, span, { isDirect, isStream });
+        prefetchSpans(this.#fetcher, inode, [span], { isDirect, isStream });
         before.aheadEnd += span.end - span.start;
         if (isExact !== true) this.#budget.streamAsked(run, span.end - span.start);
       }
@@ -73,12 +77,29 @@ function windowEnd(start: number, windowBytes: number): number {
   return Math.round((start + windowBytes) / stepBytes) * stepBytes;
 }
 
-/** Prefetches bytes of a known region. */
-export function prefetchSpan(fetcher: BlockFetcher, { content }: Inode, { region, start, end }: RegionSpan, mode: FetchMode): void {
-  content.visit(region, start, end, (from, to, extent) => {
-    if (extent === null) return;
-    const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
-    const at = extent.offset + (from - extent.start);
-    if (source?.kind === "chunk") void fetcher.prefetch(source, at, at + (to - from), mode);
-  });
+/**
+ * Prefetches bytes of known regions. If several mounts have written interleaved records, neighbours in a chunk lie apart in the file. They
+ * still take one request.
+ */
+export function prefetchSpans(fetcher: BlockFetcher, { content }: Inode, spans: readonly RegionSpan[], mode: FetchMode): void {
+  const pieces: ChunkPiece[] = [];
+  const latest = new Map<string, ChunkPiece>();
+  for (const span of spans) {
+    content.visit(span.region, span.start, span.end, (from, to, extent) => {
+      if (extent === null) return;
+      const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
+      if (source?.kind !== "chunk") return;
+      const start = extent.offset + (from - extent.start);
+      const piece = { source, start, end: start + (to - from) };
+      const last = latest.get(source.key);
+      // A gap of less than a block adds no block to the request.
+      if (last !== undefined && Math.max(piece.start - last.end, last.start - piece.end) < BLOCK_BYTES) {
+        Object.assign(last, hull(last, piece));
+        return;
+      }
+      pieces.push(piece);
+      latest.set(source.key, piece);
+    });
+  }
+  for (const { source, start, end } of pieces) void fetcher.prefetch(source, start, end, mode);
 }

@@ -1,12 +1,12 @@
 /** Reads ahead of strides: the blocks of the next records, and none of the gaps. Each record would otherwise wait for its own round trip. */
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
-import { distance, regionSpans } from "../posix/offsets.ts";
+import { distance, type RegionSpan, regionSpans } from "../posix/offsets.ts";
 import type { AccessPattern } from "../read/access-pattern.ts";
 import type { BlockFetcher } from "../read/fetch.ts";
 import type { PrefetchBudget } from "./budget.ts";
 import { LIMITS } from "./limits.ts";
-import { prefetchSpan } from "./streams.ts";
+import { prefetchSpans } from "./streams.ts";
 
 export class StridePrefetch {
   readonly #fetcher: BlockFetcher;
@@ -29,15 +29,20 @@ export class StridePrefetch {
     const { steps, recordBytes } = stride;
     const cachedBytes = recordBytes + BLOCK_BYTES;
     const window = Math.min(steps * LIMITS.strides.windowPart, LIMITS.strides.recordsMax, this.#budget.windowOf(pattern) / cachedBytes);
-    for (let index = Math.max(steps, this.#requested.get(pattern) ?? 0) + 1; index <= steps + window; index++) {
+    const requested = Math.max(steps, this.#requested.get(pattern) ?? 0);
+    // The window advances by half its size, so that neighbours in a chunk can share a request.
+    if (requested - steps > window / 2) return;
+    const spans: RegionSpan[] = [];
+    for (let index = requested + 1; index <= steps + window; index++) {
       const offset = stride.startOf(index);
-      if (offset < 0 || offset >= inode.size || !Number.isSafeInteger(offset)) return;
-      const spans = regionSpans(offset, distance(offset, inode.size, recordBytes));
+      if (offset < 0 || offset >= inode.size || !Number.isSafeInteger(offset)) break;
+      const record = regionSpans(offset, distance(offset, inode.size, recordBytes));
       // The first read of a region fetches its record.
-      if (!spans.every(({ region }) => inode.content.isRegionKnown(region))) return;
-      for (const span of spans) prefetchSpan(this.#fetcher, inode, span, { isDirect: false, isStream: false });
+      if (!record.every(({ region }) => inode.content.isRegionKnown(region))) break;
+      for (const span of record) spans.push(span);
       this.#requested.set(pattern, index);
       this.#budget.streamAsked(pattern, cachedBytes);
     }
+    prefetchSpans(this.#fetcher, inode, spans, { isDirect: false, isStream: false });
   }
 }

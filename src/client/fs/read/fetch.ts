@@ -316,8 +316,8 @@ export function cacheKey({ key }: ChunkSource, isDirect: boolean): string {
 }
 
 function addToRuns(runs: Run[], { source, block }: BlockWant, cell: number, blocksMax: number): void {
-  const last = runs.at(-1);
-  const isNext = last?.source.key === source.key && last.first + last.cells.length === block;
-  if (isNext && last.cells.length < blocksMax) last.cells.push(cell);
+  // The records of several writers alternate between their chunks.
+  const last = runs.findLast((run) => run.source.key === source.key);
+  if (last !== undefined && last.first + last.cells.length === block && last.cells.length < blocksMax) last.cells.push(cell);
   else runs.push({ source, first: block, cells: [cell] });
 }
