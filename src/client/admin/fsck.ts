@@ -2,9 +2,8 @@
 
 import { listSnapshots } from "#client/assembly/find-snapshot.ts";
 import type { Client } from "#client/assembly/open-client.ts";
-import { openToolClient } from "#client/assembly/open-tool-client.ts";
+import { openToolClient, type ToolClientOptions } from "#client/assembly/open-tool-client.ts";
 import { type ChunkRef, chunkRefOf } from "#client/crypto/chunk-seal.ts";
-import type { Credentials } from "#client/crypto/credentials.ts";
 import type { KeyRing } from "#client/crypto/key-ring.ts";
 import { type ChunkCheck, checkChunks } from "#client/fs/check/check-chunks.ts";
 import { checkNamespace } from "#client/fs/check/check-namespace.ts";
@@ -18,8 +17,6 @@ import type { FileRef } from "#client/fs/shard/loaded.ts";
 import { ShardClient } from "#client/fs/shard/shard-client.ts";
 import { format1ChunkId } from "#client/migrate/format1/chunks.ts";
 import { pushAll } from "#common/arrays.ts";
-import type { Logger } from "#common/log.ts";
-import type { Address } from "#common/protocol/address.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
 import { digestOf } from "#common/protocol/model/chunk-ids.ts";
@@ -32,11 +29,7 @@ export const LOST_DIRECTORY = "lost+found";
 /** A wrong count or a leftover in a snapshot costs no data, and no repair could remove it. */
 const KINDS_IN_SNAPSHOTS: readonly FindingKind[] = ["damaged", "chunk"];
 
-export interface CheckJob {
-  readonly dataAddresses: readonly Address[];
-  /** The credentials, whose KEK is overwritten. */
-  readonly credentials: Credentials;
-  readonly log: Logger;
+export interface CheckJob extends Omit<ToolClientOptions, "memoryBytes"> {
   /** The namespaces to check, each by original name or as the address of a snapshot. null: all. */
   readonly namespaces: readonly string[] | null;
   /** Report only problems at or below this inode. null: all. */

@@ -84,14 +84,7 @@ export async function openPolicy(client: PolicyNode, subject: PolicySubject, poo
 }
 
 /** The mount's cache options. null: not given. */
-export interface CacheChoice {
-  readonly cacheMode: CacheMode | null;
-  readonly cacheL2MaxBytes: number | null;
-  readonly cacheEncryption: boolean | null;
-  readonly metaTtlMs: number | null;
-  readonly attrTimeoutMs: number | null;
-  readonly entryTimeoutMs: number | null;
-}
+export type CacheChoice = { readonly [Option in keyof CacheSettings]: CacheSettings[Option] | null };
 
 /** The effective cache settings of a session. */
 export interface CacheSettings {

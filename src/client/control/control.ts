@@ -22,7 +22,8 @@
  */
 import { z } from "zod";
 import type { Yielded } from "#client/cache/disk/space-sharing.ts";
-import type { StagedDataset, StageProgress, UnstagedLink } from "#client/staging/reports.ts";
+import type { RunOptions, StagedDataset, UnstagedLink } from "#client/staging/reports.ts";
+import type { StageOptions } from "#client/staging/run-limits.ts";
 import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
@@ -125,16 +126,7 @@ export class ProcessTooOld extends ControlError {
   }
 }
 
-export interface StageControlOptions {
-  readonly signal: AbortSignal;
-  /** Staging fails if it takes longer than this. */
-  readonly timeoutMs?: number;
-  /** See RunOptions. */
-  readonly verifies?: boolean;
-  /** See StageOptions. */
-  readonly warms?: boolean;
-  readonly onProgress: (progress: StageProgress) => void;
-}
+export type StageControlOptions = StageOptions & Pick<RunOptions, "signal" | "onProgress">;
 
 /** The staging operations of the control socket. */
 export interface StagingControl {
@@ -153,7 +145,9 @@ export interface ControlledCaches {
   readonly mode: CacheStats["mode"];
   readonly pool: CacheStats["pool"];
   readonly stats: StatsSource;
+  /** Empties and zeroizes both tiers, including staged data. */
   wipe(): Promise<WipeReport>;
+  /** Evicts up to `bytes` of unpinned data from the disk. Takes a few seconds at most. */
   yieldSpace(bytes: number): Promise<Yielded>;
   /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
   staging(): StagingControl;
@@ -169,7 +163,7 @@ export const mountSettingsSchema = z.object({
 export type MountSettings = z.infer<typeof mountSettingsSchema>;
 
 /** A mount or a staging daemon. */
-export interface ControlTarget {
+export interface ControlTarget extends Pick<ControlledCaches, "wipe" | "yieldSpace" | "staging"> {
   readonly kind: "mount" | "stage";
   /** Restores the files that a cleaner has deleted, before a command relies on them. Never rejects. */
   readonly restoreFiles?: () => Promise<void>;
@@ -178,12 +172,6 @@ export interface ControlTarget {
   readonly namespaces?: PoolStatus["namespaces"];
   /** Returns the statistics. Takes microseconds. */
   stats(): CacheStats;
-  /** Empties and zeroizes both tiers, including staged data. */
-  wipe(): Promise<WipeReport>;
-  /** Evicts up to `bytes` of unpinned data from the disk. Takes a few seconds at most. */
-  yieldSpace(bytes: number): Promise<Yielded>;
-  /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
-  staging(): StagingControl;
   /** The mount's reports. Absent: this is a staging daemon, on which nothing is mounted. */
   readonly mount?: MountView;
   /** Sends the pool's lock to this socket in the pool's directory, and exits. Absent for a mount. */

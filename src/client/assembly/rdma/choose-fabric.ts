@@ -4,21 +4,18 @@
  */
 
 import { type FabricCandidate, type FabricChoice, type FabricPair, offeredPairs } from "#client/transfer/fabric-candidates.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { hasDevices } from "#common/process/system/kernel-devices.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { FabricOptions } from "#common/protocol/fabric/options.ts";
-import { type FabricProvider, providersOf, type TransportChoice } from "#common/protocol/fabric/providers.ts";
+import { type FabricProvider, providersOf } from "#common/protocol/fabric/providers.ts";
 import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withRoute } from "./with-route.ts";
 
-export interface FabricWish {
-  readonly transport: TransportChoice;
-  readonly fabricInterface: string | null;
-  readonly fabricOptions: FabricOptions;
-}
+export type FabricWish = Pick<ClientConfig, "transport" | "fabricInterface" | "fabricOptions">;
 
 interface Findings {
   /** The providers that are left for the Workers. */

@@ -27,32 +27,25 @@ export interface BarNotes {
   unbarred(directory: number): void;
 }
 
-export interface Expiry {
-  readonly names: CachedNames;
-  /** Resolves when the expiry is over. */
-  readonly over: Promise<void>;
-  /** "inherited": an earlier process has barred the directory. Its names are unknown, so they can only time out. */
-  readonly bar: "none" | "raised" | "inherited";
-  /** When the last dentry times out, by performance.now(). */
-  readonly untilMs: number;
-  /** The number of notifications that the kernel has taken. */
-  readonly expiredCount: number;
-  /** The threads that have given way. They are known to hold no lock when they come back, so they can wait until the expiry is over. */
-  readonly turnedAway: Set<number>;
-}
-
-class RunningExpiry implements Expiry {
+class RunningExpiry {
   readonly names: CachedNames = new Map();
   readonly ended = Promise.withResolvers<void>();
+  /** Resolves when the expiry is over. */
   readonly over = this.ended.promise;
   readonly unreachable = Promise.withResolvers<void>();
-  bar: Expiry["bar"] = "none";
+  /** "inherited": an earlier process has barred the directory. Its names are unknown, so they can only time out. */
+  bar: "none" | "raised" | "inherited" = "none";
+  /** The number of notifications that the kernel has taken. */
   expiredCount = 0;
+  /** The threads that have given way. They are known to hold no lock when they come back, so they can wait until the expiry is over. */
   readonly turnedAway = new Set<number>();
   /** The number of unfinished calls of `add`. */
   parts = 0;
+  /** When the last dentry times out, by performance.now(). */
   untilMs = 0;
 }
+
+export type Expiry = Readonly<Omit<RunningExpiry, "ended" | "unreachable" | "parts">>;
 
 export class NameExpiries {
   readonly #running = new Map<number, RunningExpiry>();

@@ -50,28 +50,21 @@ import {
 } from "./xattrs.ts";
 
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
-export interface Operation {
+export interface Operation<Returned = unknown, Taken = never> {
   readonly name: OperationName;
-  call(context: OperationContext): MaybePromise<unknown>;
-  reply(context: OperationContext, req: Requester, result: never): number;
+  call(context: OperationContext): MaybePromise<Returned>;
+  reply(context: OperationContext, req: Requester, result: Taken): number;
   /** Bytes of file content transferred. Absent: none. */
-  moved?(result: never): number;
+  moved?(result: Taken): number;
 }
 
-interface TypedOperation<T> {
-  readonly name: Operation["name"];
-  call(context: OperationContext): MaybePromise<T>;
-  reply(context: OperationContext, req: Requester, result: T): number;
-  moved?(result: T): number;
-}
-
-function operation<T>(typed: TypedOperation<T>): Operation {
+function operation<T>(typed: Operation<T, T>): Operation {
   return typed;
 }
 
 type EmptyCall = (context: OperationContext) => MaybePromise<void>;
 type Removal = (caller: Caller) => MaybePromise<void>;
-type Reply<T> = TypedOperation<T>["reply"];
+type Reply<T> = Operation<T, T>["reply"];
 
 const replyOk: Reply<void> = ({ replies }, req) => replies.ok(req);
 const replyEntry: Reply<NamedAttr> = (context, req, named) => context.replies.entry(req, named.attr, giveNewName(context, req, named));

@@ -1,8 +1,9 @@
 /** Compares images and packs with the block sums in a manifest, and records the stamps of intact images. */
 
 import { stat } from "node:fs/promises";
+import type { DiskCache } from "#client/cache/disk/disk-cache.ts";
 import { type FaultKind, faultKind } from "#client/cache/disk/disk-faults.ts";
-import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import { padded } from "#client/cache/disk/staging-disk.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { decodeSums } from "#client/crypto/block-protection.ts";
 import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
@@ -26,7 +27,7 @@ export function blocksIn(arena: BlockArena, bytes: number, cells: readonly numbe
   return cells.map((cell, block) => arena.bytes(cell).subarray(0, lengthOf(blockBytes(bytes, block))));
 }
 
-export type Verifier = Pick<StagingDisk, "protection" | "verify">;
+export type Verifier = Pick<DiskCache, "protection" | "verify">;
 
 /** Reads neighbouring places into the cells, and returns those that fail verification. */
 async function corruptPlaces(

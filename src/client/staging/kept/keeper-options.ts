@@ -1,5 +1,5 @@
 /** The parts of a client that kept pools use. */
-import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { DiskCache } from "#client/cache/disk/disk-cache.ts";
 import type { Origin } from "#client/cache/kept/kept-record.ts";
 import type { KeptTtl } from "#client/cache/kept/kept-ttl.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
@@ -38,6 +38,6 @@ export interface KeeperOptions {
   /** The timeout of `get`. */
   readonly getTimeoutMs: number;
   /** The mount that stages, or null. */
-  readonly mount: { readonly poolPath: string; readonly disk: StagingDisk; serveChunksOf(unfinished: Manifest): void } | null;
+  readonly mount: { readonly poolPath: string; readonly disk: DiskCache; serveChunksOf(unfinished: Manifest): void } | null;
   readonly log: Logger;
 }
