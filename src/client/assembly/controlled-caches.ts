@@ -4,7 +4,7 @@ import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
 import { publicPath } from "#client/cache/pool/directory-handle.ts";
 import { isEncryptedPool } from "#client/cache/pool/pool-id.ts";
 import { ControlError, type ControlledCaches } from "#client/control/control.ts";
-import type { StatsSource } from "#client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import type { ExclusiveStats } from "#client/fs/shard/write-behind.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Client } from "./open-client.ts";
@@ -15,57 +15,48 @@ export function controlledCaches(
   exclusive: () => readonly (ExclusiveStats | null)[] = () => [],
   journalBytes = 0,
 ): ControlledCaches {
-  const { arena, disk, node, policy, pool, settings, staging, store, lifecycle, transfer } = client;
-  const stats: StatsSource = {
-    reads: store.reads,
-    latency: store.reads.latency,
-    l1: () => {
+  const { arena, disk, node, policy, settings, staging, store, lifecycle, transfer } = client;
+  const pool = client.pool && { id: client.pool.id, path: publicPath(client.pool.path), encrypted: isEncryptedPool(client.pool.id) };
+  const datasets = (): CacheStats["datasets"] => [...(staging?.datasets() ?? [])];
+  return {
+    pool,
+    stats: (identity) => {
+      const { l1Hits, l2Hits, misses, bypasses, latency } = store.reads;
       const entries = arena.cachedCount;
-      return { maxBytes: arena.cellCount * BLOCK_BYTES + journalBytes, bytes: entries * BLOCK_BYTES, entries, evictions: arena.evictions };
-    },
-    l2: () => {
       const l2 = disk?.stats() ?? null;
-      return l2 && { ...l2, outOfUse: client.poolRepair?.failure ?? l2.outOfUse };
-    },
-    policy: () => ({ ...policy }),
-    datasets: () => staging?.datasets() ?? [],
-    wipes: lifecycle.wipes,
-    node: () => ({
-      lies: node.lies,
-      connected: node.connected,
-      lostSince: node.lostSince?.toISOString() ?? null,
-      refusal: node.refusal,
-      credentialsExpire: client.expiry.end.toISOString(),
-      credentialsState: client.expiry.state,
-      renewalFailure: client.renewal.failure,
-      unusedAccess: client.renewal.unusedAccess,
-      ...(client.keys.grant === undefined ? {} : { isGrant: true }),
-    }),
-    exclusive: () => {
-      const each = exclusive().filter((stats) => stats !== null);
-      const sum = (of: (stats: ExclusiveStats) => number): number => each.reduce((total, stats) => total + of(stats), 0);
-      if (each.length === 0) return null;
       return {
-        held: sum((stats) => stats.held),
-        recalled: sum((stats) => stats.recalled),
-        refused: sum((stats) => stats.refused),
-        unsent: sum((stats) => stats.unsent),
-        lost: sum((stats) => stats.lost),
+        ...identity,
+        mode: settings.cacheMode,
+        pool,
+        policy: { ...policy },
+        reads: { l1Hits, l2Hits, misses, bypasses },
+        latency: { l1: latency.l1.snapshot(), l2: latency.l2.snapshot(), canonical: latency.canonical.snapshot() },
+        l1: { maxBytes: arena.cellCount * BLOCK_BYTES + journalBytes, bytes: entries * BLOCK_BYTES, entries, evictions: arena.evictions },
+        l2: l2 && { ...l2, outOfUse: client.poolRepair?.failure ?? l2.outOfUse },
+        datasets: datasets(),
+        wipes: { ...lifecycle.wipes },
+        node: {
+          lies: node.lies,
+          connected: node.connected,
+          lostSince: node.lostSince?.toISOString() ?? null,
+          refusal: node.refusal,
+          credentialsExpire: client.expiry.end.toISOString(),
+          credentialsState: client.expiry.state,
+          renewalFailure: client.renewal.failure,
+          unusedAccess: client.renewal.unusedAccess,
+          ...(client.keys.grant === undefined ? {} : { isGrant: true }),
+        },
+        exclusive: sumOf(exclusive().filter((stats) => stats !== null)),
+        transport: { fabric: transfer.fabric, ...transfer.totals },
       };
     },
-    transport: () => ({ fabric: transfer.fabric, ...transfer.totals }),
-  };
-  return {
-    mode: settings.cacheMode,
-    pool: pool === null ? null : { id: pool.id, path: publicPath(pool.path), encrypted: isEncryptedPool(pool.id) },
-    stats,
     wipe: async () => {
-      const before = { l1Bytes: stats.l1().bytes, l2Bytes: stats.l2()?.bytes ?? 0, datasets: stats.datasets().length };
+      const before = { l1Bytes: arena.cachedCount * BLOCK_BYTES, l2Bytes: disk?.stats().bytes ?? 0, datasets: datasets().length };
       await lifecycle.wipe();
       return before;
     },
     yieldSpace: async (bytes) => {
-      const isStaging = stats.datasets().some(({ state }) => state === "staging");
+      const isStaging = datasets().some(({ state }) => state === "staging");
       return (await disk?.sharing.yield(bytes, isStaging)) ?? NOTHING_YIELDED;
     },
     staging: () => {
@@ -74,4 +65,10 @@ export function controlledCaches(
       throw new ControlError("conflict", why);
     },
   };
+}
+
+function sumOf(each: readonly ExclusiveStats[]): ExclusiveStats | null {
+  if (each.length === 0) return null;
+  const sum = (field: keyof ExclusiveStats): number => each.reduce((total, stats) => total + stats[field], 0);
+  return { held: sum("held"), recalled: sum("recalled"), refused: sum("refused"), unsent: sum("unsent"), lost: sum("lost") };
 }

@@ -28,7 +28,7 @@ import { OLDEST_RELEASE } from "#common/protocol/limits.ts";
 import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
 import { openEnum } from "./open-enum.ts";
-import { type CacheStats, type StatsSource, stagedDatasetSchema } from "./stats.ts";
+import { type CacheStats, type StatsIdentity, stagedDatasetSchema } from "./stats.ts";
 
 /** The socket's name in a pool's directory. */
 export const CONTROL_SOCKET = "control.sock";
@@ -142,9 +142,9 @@ export interface StagingControl {
 
 /** The caches of this process. */
 export interface ControlledCaches {
-  readonly mode: CacheStats["mode"];
   readonly pool: CacheStats["pool"];
-  readonly stats: StatsSource;
+  /** It runs on the request loop, and must take microseconds. */
+  stats(identity: StatsIdentity): CacheStats;
   /** Empties and zeroizes both tiers, including staged data. */
   wipe(): Promise<WipeReport>;
   /** Evicts up to `bytes` of unpinned data from the disk. Takes a few seconds at most. */

@@ -17,7 +17,7 @@ import {
   UNKNOWN_ROUTE,
 } from "./control.ts";
 import { type ControlServer, serveControl, serveMetrics } from "./server.ts";
-import { type CacheStats, collectStats } from "./stats.ts";
+import type { CacheStats } from "./stats.ts";
 
 const log = createLogger("fatal");
 const describe = (error: unknown) => ({ message: (error as Error).message, exitStatus: 1 });
@@ -57,60 +57,56 @@ class Staging implements StagingControl {
 }
 
 function stats(staging: Staging): CacheStats {
-  return collectStats(
-    {
-      version: "1.0.0",
-      pid: process.pid,
-      kind: "stage",
-      mountpoint: null,
-      tenant: "t",
-      startedAt: new Date(0).toISOString(),
-      pool: { id: "0".repeat(32), path: directory, encrypted: false },
-      mode: "pinned",
+  return {
+    version: "1.0.0",
+    pid: process.pid,
+    kind: "stage",
+    mountpoint: null,
+    tenant: "t",
+    startedAt: new Date(0).toISOString(),
+    pool: { id: "0".repeat(32), path: directory, encrypted: false },
+    mode: "pinned",
+    reads: { l1Hits: 1, l2Hits: 2, misses: 3, bypasses: 4 },
+    latency: { l1: latency.l1.snapshot(), l2: latency.l2.snapshot(), canonical: latency.canonical.snapshot() },
+    l1: { maxBytes: 100, bytes: 50, entries: 5, evictions: 6 },
+    l2: {
+      maxBytes: 1_000,
+      bytes: 500,
+      pinnedBytes: 20,
+      entries: 7,
+      insertions: 8,
+      dropped: 9,
+      queued: 4,
+      refused: 3,
+      evictions: 10,
+      faults: { crc: 11 },
+      outOfUse: null,
     },
-    {
-      reads: { l1Hits: 1, l2Hits: 2, misses: 3, bypasses: 4 },
-      latency,
-      l1: () => ({ maxBytes: 100, bytes: 50, entries: 5, evictions: 6 }),
-      l2: () => ({
-        maxBytes: 1_000,
-        bytes: 500,
-        pinnedBytes: 20,
-        entries: 7,
-        insertions: 8,
-        dropped: 9,
-        queued: 4,
-        refused: 3,
-        evictions: 10,
-        faults: { crc: 11 },
-        outOfUse: null,
-      }),
-      policy: () => ({ mode: "pinned" }),
-      datasets: () => staging.staged,
-      node: () => ({
-        lies: 3,
-        connected: false,
-        lostSince: "2026-01-01T00:00:00.000Z",
-        refusal: null,
-        credentialsExpire: "2036-01-01T00:00:00.000Z",
-        credentialsState: "valid",
-        renewalFailure: null,
-      }),
-      transport: () => ({
-        fabric: "net",
-        openPaths: 1,
-        fabricTransfers: 5,
-        fabricBytes: 5_000,
-        tlsTransfers: 2,
-        tlsBytes: 200,
-        fallbacks: 1,
-        otherNodes: 2,
-        detours: 1,
-      }),
-      wipes: { request: 1 },
-      exclusive: () => ({ held: 7, recalled: 2, refused: 1, unsent: 3, lost: 0 }),
+    policy: { mode: "pinned" },
+    datasets: [...staging.staged],
+    node: {
+      lies: 3,
+      connected: false,
+      lostSince: "2026-01-01T00:00:00.000Z",
+      refusal: null,
+      credentialsExpire: "2036-01-01T00:00:00.000Z",
+      credentialsState: "valid",
+      renewalFailure: null,
     },
-  );
+    transport: {
+      fabric: "net",
+      openPaths: 1,
+      fabricTransfers: 5,
+      fabricBytes: 5_000,
+      tlsTransfers: 2,
+      tlsBytes: 200,
+      fallbacks: 1,
+      otherNodes: 2,
+      detours: 1,
+    },
+    wipes: { request: 1 },
+    exclusive: { held: 7, recalled: 2, refused: 1, unsent: 3, lost: 0 },
+  };
 }
 
 let count = 0;

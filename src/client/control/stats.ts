@@ -3,7 +3,6 @@
  * Prometheus metrics. The caches count in plain fields, which are read on request.
  */
 import { z } from "zod";
-import type { ReadStats } from "#client/cache/read-stats.ts";
 import type { StagedDataset } from "#client/staging/reports.ts";
 import { openEnum } from "./open-enum.ts";
 
@@ -112,39 +111,5 @@ export const cacheStatsSchema = z.object({
 });
 export type CacheStats = z.infer<typeof cacheStatsSchema>;
 
-export type MemoryTierStats = Readonly<CacheStats["l1"]>;
-
-/** The source of the statistics. Its methods run on the request loop, and must take microseconds. */
-export interface StatsSource {
-  readonly reads: Readonly<CacheStats["reads"]>;
-  readonly latency: ReadStats["latency"];
-  l1(): MemoryTierStats;
-  l2(): Readonly<CacheStats["l2"]>;
-  policy(): Readonly<Record<string, unknown>>;
-  datasets(): readonly StagedDataset[];
-  readonly wipes: Readonly<Record<string, number>>;
-  node(): Readonly<CacheStats["node"]>;
-  exclusive(): Readonly<CacheStats["exclusive"]>;
-  transport(): Readonly<CacheStats["transport"]>;
-}
-
 /** Identifies the reporting process. */
-export type StatsIdentity = Pick<CacheStats, "version" | "pid" | "kind" | "mountpoint" | "tenant" | "startedAt" | "pool" | "mode">;
-
-export function collectStats(identity: StatsIdentity, source: StatsSource): CacheStats {
-  const { l1, l2, canonical } = source.latency;
-  const { l1Hits, l2Hits, misses, bypasses } = source.reads;
-  return {
-    ...identity,
-    policy: { ...source.policy() },
-    reads: { l1Hits, l2Hits, misses, bypasses },
-    latency: { l1: l1.snapshot(), l2: l2.snapshot(), canonical: canonical.snapshot() },
-    l1: source.l1(),
-    l2: source.l2(),
-    datasets: [...source.datasets()],
-    wipes: { ...source.wipes },
-    node: source.node(),
-    exclusive: source.exclusive(),
-    transport: source.transport(),
-  };
-}
+export type StatsIdentity = Pick<CacheStats, "version" | "pid" | "kind" | "mountpoint" | "tenant" | "startedAt">;

@@ -51,7 +51,7 @@ export async function planSpace(run: Run, source: Directory, root: Directory, sh
   const dry = new Run({ ...run.options, shard, dryRun: true, onChange: addDirectory, onFailure: (failure) => run.fail(failure) });
   await dry.guard.addTop("source", source);
   await dry.guard.addTop("destination", root);
-  await new Entries(dry, "plan", root, addEntry).walkShard(source, "main");
+  await new Entries(dry, "plan", root, addEntry).walkShard(source);
   if (shard === run.options.shard) run.linkTargets = dry.linkTargets;
   return await Promise.all(plans.values());
 }

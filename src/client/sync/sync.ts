@@ -48,13 +48,13 @@ export async function syncTrees(source: Directory, destination: Directory | null
   await run.guard.addTop("source", source);
   if (destination !== null) await run.guard.addTop("destination", destination);
   await using progress = new Progress(run, source);
-  if (options.dryRun === true || destination === null) await new Entries(run, "plan", destination).walkShard(source, "main");
+  if (options.dryRun === true || destination === null) await new Entries(run, "plan", destination).walkShard(source);
   else await copy(run, source, destination);
   const { files, bytes } = counts;
   if (options.verifies === true && options.dryRun !== true && destination !== null && counts.failures === 0) {
     progress.beginVerification();
     await destination.tree.dropCaches();
-    await new Entries(run, "verify", destination).walkShard(source, "main");
+    await new Entries(run, "verify", destination).walkShard(source);
   }
   const wouldDelete = options.deletes === true || !run.removals.isEmpty;
   const isPrevented = destination !== null && !(await deleteRemovals(run, source, destination));
@@ -64,7 +64,7 @@ export async function syncTrees(source: Directory, destination: Directory | null
 async function copy(run: Run, source: Directory, destination: Directory): Promise<void> {
   if (run.options.deletesBefore === true) await deleteExtras(run, source, destination);
   await copyWithinSpace(run, source, destination, async () => {
-    await new Entries(run, "copy", destination).walkShard(source, "main");
+    await new Entries(run, "copy", destination).walkShard(source);
     await destination.tree.sync();
   });
 }

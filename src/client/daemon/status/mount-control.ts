@@ -4,7 +4,6 @@ import type { ControlledCaches, ControlTarget } from "#client/control/control.ts
 import type { MountReport, SyncReach } from "#client/control/mount-report.ts";
 import type { MountView } from "#client/control/mount-view.ts";
 import { type ControlServer, serveMetrics } from "#client/control/server.ts";
-import { collectStats } from "#client/control/stats.ts";
 import type { CommandHandler } from "#client/fuse/ops/operation-context.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
 import { pageFailure } from "#common/dashboard/page-failure.ts";
@@ -47,7 +46,6 @@ export function openMountControl(
   succeed: NonNullable<ControlTarget["succeed"]>,
 ): MountControl {
   const { caches } = mount;
-  const { mode, pool } = caches;
   const { mountpoint } = config;
   const identity = { version: VERSION, pid: process.pid, mountpoint, tenant: mount.client.tenant, startedAt: new Date().toISOString() };
   const viewed = { ...mount, identity, snapshot: config.snapshot };
@@ -71,12 +69,10 @@ export function openMountControl(
     );
   };
   const target = {
+    ...caches,
     kind: "mount" as const,
     snapshot: config.snapshot,
-    stats: () => collectStats({ ...identity, kind: "mount", mode, pool }, caches.stats),
-    wipe: () => caches.wipe(),
-    yieldSpace: (bytes) => caches.yieldSpace(bytes),
-    staging: () => caches.staging(),
+    stats: () => caches.stats({ ...identity, kind: "mount" }),
     mount: viewOf(viewed),
     settings: { given: [...config.given], kernelFlags: [...config.kernelFlags], heldBy: config.heldBy },
     // Only the mount's user and root can connect.
@@ -87,7 +83,7 @@ export function openMountControl(
   const ports: ControlServer[] = [];
   if (config.metricsAddress !== null) ports.push(openMetrics(config.metricsAddress, target, log));
   if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, viewed, log));
-  const poolPath = (): string | null => (poolRepair?.failure == null ? (pool?.path ?? null) : null);
+  const poolPath = (): string | null => (poolRepair?.failure == null ? (caches.pool?.path ?? null) : null);
   const sockets: ControlSockets = new ControlSockets({ mountpoint, target, poolPath, log });
   const closePorts = async (): Promise<void> => {
     sockets.retire();

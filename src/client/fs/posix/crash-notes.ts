@@ -36,8 +36,6 @@ export interface NotedLocks {
 }
 
 export interface CrashNotes {
-  /** Notes a namespace with its index, on which inode numbers depend. */
-  namespaceOpened(name: string, index: number): void;
   opened(handle: NotedHandle): void;
   closed(id: HandleId): void;
   /** See Inode.isWriteLost. */

@@ -16,7 +16,7 @@ export interface ReaderLink {
   readonly slot: SharedArrayBuffer;
   /** The memory of this reader's ReplyLog. */
   readonly log: SharedArrayBuffer;
-  /** The address of SessionNotes.readerSpan. */
+  /** The address of RequestNotes.readerSpan. */
   readonly spanAddress: number;
   readonly knownInodes: SharedInodes;
   readonly rootIno: number;

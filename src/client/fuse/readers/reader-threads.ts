@@ -61,7 +61,7 @@ export interface ReaderParts {
   readonly request: RequestReader;
   /** The queue of requests that the session handles before any from the device. */
   readonly queue: Uint8Array[];
-  /** See SessionNotes.readerSpan. */
+  /** See RequestNotes.readerSpan. */
   readonly span: Float64Array;
   readonly watch: RequestWatch;
   readonly log: Logger;
