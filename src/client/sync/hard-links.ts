@@ -28,8 +28,7 @@ export class HardLinks {
   /** Runs the work on one name of `source`, after that on its earlier names. */
   async inTurn(path: Name, source: Stat, work: (group: LinkGroup) => Promise<void>): Promise<void> {
     const identity = identityOf(source);
-    const group = this.#groups.get(identity) ?? { first: null, isChanged: false, paths: [], turns: new Serial(), left: source.nlink };
-    this.#groups.set(identity, group);
+    const group = this.#groups.getOrInsert(identity, { first: null, isChanged: false, paths: [], turns: new Serial(), left: source.nlink });
     await group.turns.run(() => work(group));
     group.paths.push(path);
     if (group.isChanged && group.left < source.nlink) for (const name of group.paths.splice(0)) this.changed.addEntry(name);

@@ -19,11 +19,8 @@ export class Removals {
 
   add(directory: Name, removal: Removal): void {
     let parent: Removals = this;
-    for (const name of directory === "" ? [] : directory.split("/")) {
-      const inner = parent.subdirectories.get(name) ?? new Removals();
-      parent.subdirectories.set(name, inner);
-      parent = inner;
-    }
+    for (const name of directory === "" ? [] : directory.split("/"))
+      parent = parent.subdirectories.getOrInsertComputed(name, () => new Removals());
     if (removal.replacement !== undefined) this.waiting.add(removal.replacement.partial);
     if (removal.replacement !== undefined || !parent.entries.has(removal.name)) parent.entries.set(removal.name, removal);
   }

@@ -38,8 +38,7 @@ export class ChunkKeyWriter {
     const distinct = [...new Map(refs.map((ref) => [byteText(ref.id), ref])).values()];
     const batchMax = Math.min(GET_KEYS_MAX, COMMIT_ITEMS_MAX);
     let stored = 0;
-    for (let at = 0; at < distinct.length; at += batchMax) {
-      const batch = distinct.slice(at, at + batchMax);
+    for (const batch of distinct.values().chunks(batchMax)) {
       const { records } = (await this.#node.call("get", { ns, keys: batch.map(({ id }) => chunkKeyKey(id)) })).response;
       const puts = batch.filter((_, i) => records[i] === null).map((ref) => this.#putOf(ns, ref));
       if (puts.length > 0) await this.#commit(ns, puts);
@@ -66,8 +65,7 @@ export class ChunkKeyWriter {
   }
 
   async #commit(ns: string, puts: Put[], checks: Check[] = []): Promise<boolean> {
-    const session = numbering.get(this.#node) ?? { lastId: 0, turns: new Serial() };
-    numbering.set(this.#node, session);
+    const session = numbering.getOrInsertComputed(this.#node, () => ({ lastId: 0, turns: new Serial() }));
     const nothing = { deletes: [], deletePrefixes: [], bumps: [], leases: [], wantsExclusive: false, isBuffered: false };
     const { response } = await session.turns.run(() => {
       const id = ++session.lastId;

@@ -24,9 +24,7 @@ export class PackMembers {
   }
 
   add(pack: number, slot: number): void {
-    const slots = this.#slots.get(pack);
-    if (slots === undefined) this.#slots.set(pack, [slot]);
-    else slots.push(slot);
+    this.#slots.getOrInsert(pack, []).push(slot);
   }
 
   remove(pack: number, slot: number): void {

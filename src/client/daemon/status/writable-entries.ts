@@ -34,8 +34,7 @@ export async function writableEntries(
     for (const parent of parentsOf(entry)) if (!byParent.has(parent)) byParent.set(parent, await view.deepestDirectory(parent));
   const directories = [...new Map([...byParent.values()].map((directory) => [directory.path, directory])).values()];
   const writable = new Set<Name | undefined>();
-  for (let at = 0; at < directories.length; at += PROOF_BATCH)
-    for (const { path } of await findWritable(directories.slice(at, at + PROOF_BATCH))) writable.add(path);
+  for (const batch of directories.values().chunks(PROOF_BATCH)) for (const { path } of await findWritable(batch)) writable.add(path);
   const result: WritableEntries = { found: [], failures: [] };
   for (const entry of entries) {
     const refused = changedBy(entry).find((path) => !writable.has(byParent.get(splitPath(path)[0])?.path));

@@ -93,11 +93,7 @@ function isEmpty({ puts, deletes, deletePrefixes }: FullChange): boolean {
 export function intentOf(batch: Batch, real: (version: number) => number): Intent {
   const { checks, puts = [], deletes = [], deletePrefixes = [], bumps = [] } = batch.change.toChange();
   const inodes = new Map<number, InodeIntent>();
-  const of = (number: number): InodeIntent => {
-    const inode = inodes.get(number) ?? new InodeIntent(number, batch);
-    inodes.set(number, inode);
-    return inode;
-  };
+  const of = (number: number): InodeIntent => inodes.getOrInsertComputed(number, () => new InodeIntent(number, batch));
   const partOf = (key: Uint8Array): FullChange => of(inodeOfKey(key))[isRegionKey(key) ? "regions" : "xattrs"];
   const removed = new Map<string, RemovedName>();
   for (const [key, number] of batch.change.formerLinks()) {

@@ -27,9 +27,7 @@ export async function storedShape(namespace: NamespaceCache, inode: Inode): Prom
         sums.inlineBytes += end - start;
         continue;
       }
-      const known = chunks.get(source.key);
-      if (known === undefined) chunks.set(source.key, { source, usedBytes: end - start });
-      else known.usedBytes += end - start;
+      chunks.getOrInsert(source.key, { source, usedBytes: 0 }).usedBytes += end - start;
     }
   }
   const all = [...chunks.values()];

@@ -71,7 +71,7 @@ export class TrashIndex {
     for (const day of await daysOf(namespace)) {
       for (const group of (await index.#read(day, { group: day.number, expiresMs: null })).flatMap((one) => asGroup(one) ?? [])) {
         const place = { group: group.number, expiresMs: expiryMs(day.name, group.days) || null };
-        for (const bucket of await index.#read(group, place)) append(index.#unreadBuckets, bucket.name, { bucket, place });
+        for (const bucket of await index.#read(group, place)) index.#unreadBuckets.getOrInsert(bucket.name, []).push({ bucket, place });
       }
     }
     return index;
@@ -214,17 +214,11 @@ export class TrashIndex {
     }
     for (const entry of entries) {
       const whole = entry.storedName.length === NAME_MAX_BYTES ? withWholeName(entry, wholeNames) : entry;
-      append(this.#children, whole.parent, whole);
+      this.#children.getOrInsert(whole.parent, []).push(whole);
       if (whole.kind === "dir") this.#deletedDirectories.set(whole.number, whole);
     }
     return subdirectories;
   }
-}
-
-function append<K, V>(lists: Map<K, V[]>, key: K, value: V): void {
-  const list = lists.get(key);
-  if (list === undefined) lists.set(key, [value]);
-  else list.push(value);
 }
 
 function withWholeName(entry: TrashEntry, wholeNames: ReadonlyMap<Name, Name>): TrashEntry {

@@ -81,9 +81,7 @@ export class Format1Records {
   }
 
   #root(epoch: number): HmacSha256 {
-    const root = this.#roots.get(epoch) ?? new HmacSha256(this.#ring.epoch(epoch).derive(this.#info));
-    this.#roots.set(epoch, root);
-    return root;
+    return this.#roots.getOrInsertComputed(epoch, () => new HmacSha256(this.#ring.epoch(epoch).derive(this.#info)));
   }
 }
 
