@@ -3,8 +3,8 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { createCipheriv, randomBytes } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { unlockCredentials } from "#client/assembly/open-credentials.ts";
 import { blockNonce, chunkHeader } from "#client/crypto/chunk-seal.ts";
+import { readCredentialsFile } from "#client/crypto/credentials.ts";
 import { KeyRing } from "#client/crypto/key-ring.ts";
 import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
 import { trailerOf } from "#node/chunks/trailer.ts";
@@ -46,7 +46,7 @@ async function stored(mount: TestMount, bytes: number): Promise<{ name: string; 
 async function forge(chunk: string): Promise<void> {
   const file = await node.credentials("t");
   const client = await connect(node.addr, identityIn(file));
-  const ring = KeyRing.open((await unlockCredentials(file, null)).kek, (await client.call("keyList", {})).response.keys);
+  const ring = KeyRing.open((await readCredentialsFile(file, async () => "")).kek, (await client.call("keyList", {})).response.keys);
   await client.close();
   const header = chunkHeader(FIRST_NAMESPACE_EPOCH, SMALL_BYTES);
   const key = ring.forChunk({ namespace: "default" }).chunkKey(Uint8Array.fromHex(basename(chunk)), header);

@@ -7,13 +7,9 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { askPassphrase, type PassphraseSource, readPassphrase } from "#common/process/passphrase.ts";
 import { COMMAND_OUTPUT, COMMAND_TIMEOUT_MS, runCredentialsCommand } from "./credentials/credentials-command.ts";
 
-/** Reads a credentials file. Its passphrase, if it has one, comes from `source` or else from the terminal. @throws CommandError, CredentialsError */
-export async function unlockCredentials(path: string, source: PassphraseSource | null): Promise<Credentials> {
-  return await unlock(path, await readPrivateFile(path), source);
-}
-
 type OnPassphrase = (passphrase: Buffer) => void;
 
+/** The passphrase, if the credentials have one, comes from `source` or else from the terminal. */
 async function unlock(path: string, bytes: Buffer, source: PassphraseSource | null, onPassphrase?: OnPassphrase): Promise<Credentials> {
   return await openCredentialsText(
     path,

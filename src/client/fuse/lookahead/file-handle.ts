@@ -6,12 +6,11 @@ const HEADER_BYTES = 8;
 export const FILE_HANDLE_BYTES = 20;
 const TWO_TO_32 = 2 ** 32;
 
-/** Encodes a file handle. `highBits`: the bits of the node id's upper half that a number cannot hold. */
-export function fileHandleOf(nodeId: number, generation: number, highBits = 0): Uint8Array {
+export function fileHandleOf(nodeId: number, generation: number): Uint8Array {
   const words = Uint32Array.of(
     FILE_HANDLE_BYTES - HEADER_BYTES,
     FILEID_INO64_GEN,
-    Math.floor(nodeId / TWO_TO_32) + highBits,
+    Math.floor(nodeId / TWO_TO_32),
     nodeId % TWO_TO_32,
     generation,
   );

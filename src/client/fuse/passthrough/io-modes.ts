@@ -269,11 +269,6 @@ export class IoModes {
     for (const handle of [...this.#strays, ...this.#readingOf.keys()]) this.#notes?.markSeparateMode(handle);
   }
 
-  /** Node ids that are open by passthrough. */
-  get readingCount(): number {
-    return this.#readings.size;
-  }
-
   /** The session is over: releases every image. */
   close(): void {
     for (const reading of this.#readings.values()) this.#ids.close(reading.file, reading.id);
