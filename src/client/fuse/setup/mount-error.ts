@@ -9,7 +9,6 @@ export type MountErrorKind =
   | "already-mounted"
   | "option"
   | "library"
-  | "device"
   | "failed";
 
 /** The message is one line and says what to do about it. */

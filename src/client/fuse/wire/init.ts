@@ -118,8 +118,6 @@ export interface InitWishes {
 
 /** The negotiated features. */
 export interface InitOutcome {
-  /** The enabled flags of fuse_init_out, or 0 if the reply could not be intercepted. */
-  readonly flags: number;
   readonly passthrough: boolean;
   readonly syncfs: boolean;
 }
@@ -158,7 +156,7 @@ export function replyToInit(fd: number, kernel: Kernel, wishes: InitWishes, proc
   const detour = openDetour(fd);
   if (detour === null) {
     process();
-    return { flags: 0, passthrough: false, syncfs: false };
+    return { passthrough: false, syncfs: false };
   }
   using reply = new MappedMemory(REPLY_BUFFER_BYTES);
   let length: number;
@@ -178,7 +176,7 @@ export function replyToInit(fd: number, kernel: Kernel, wishes: InitWishes, proc
   if (outcome !== null && write(fd, reply.bytes.subarray(0, length)) === length) return outcome;
   const written = write(fd, plain);
   if (written !== length) throw new Error(`the kernel rejected the reply to INIT (${written})`);
-  return { flags: given, passthrough: false, syncfs: false };
+  return { passthrough: false, syncfs: false };
 }
 
 /** The flags in a reply; 0 when it has none: the kernel's first INIT may be for a newer major version. */
@@ -202,7 +200,7 @@ function addFlags(view: DataView, length: number, given: number, extra: ExtraFla
     view.setUint32(body + fuse_init_out.flags2, flags2 | extra.flags2, true);
     if (passthrough) view.setUint32(body + fuse_init_out_passthrough.max_stack_depth, MAX_STACK_DEPTH, true);
   }
-  return { flags, passthrough, syncfs: isExtended && (extra.flags2 & FUSE_HAS_SYNCFS_FLAGS2) !== 0 };
+  return { passthrough, syncfs: isExtended && (extra.flags2 & FUSE_HAS_SYNCFS_FLAGS2) !== 0 };
 }
 
 interface Detour {
