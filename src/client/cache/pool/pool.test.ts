@@ -47,7 +47,7 @@ test("a pool is private, and nothing of it is left after close", async () => {
 test("wiping the contents leaves the pool in use", async () => {
   const directory = CacheDirectory.open(cacheDir());
   const pool = await Pool.create(directory, owner, limits);
-  expect(pool.space.reserve(4096)).toBe(true);
+  expect(await pool.space.reserveSoon(4096)).toBe(true);
   writeFileSync(pool.chunkPath("ab".repeat(32)), "plain text");
   pool.space.settle(4096);
   await pool.wipeContents();

@@ -7,8 +7,8 @@
  * A pool takes space from the compute node's budget in slabs, under node.lock, and allocates from its slab after a recent statfs(2). A
  * reservation is *pending* until its bytes are on the disk, where the filesystem counts them:
  *
- *     reserve(n) --> settle(n)  --> release(n)       written, and later unlinked
- *                \-> cancel(n)                       not written after all
+ *     reserveSoon(n) --> settle(n)  --> release(n)       written, and later unlinked
+ *                    \-> cancel(n)                       not written after all
  *
  * Cache insertions use replenish(), take() and releaseInBackground(), which make no system call on the request loop: the disk may hang.
  *
@@ -191,15 +191,6 @@ export class Space implements Disposable {
     if (this.#layout !== null) await this.#directory.withNodeLock(() => this.#createLayout());
   }
 
-  /**
-   * Reserves `bytes`, or returns false. Never waits, so it also fails while another process holds node.lock.
-   * @param bytes rounded by bytesOnDisk()
-   */
-  reserve(bytes: number): boolean {
-    this.#fitSlab();
-    return (bytes <= this.#free || this.#growNow(bytes)) && this.take(bytes);
-  }
-
   /** Free bytes of the slab. */
   get slabBytes(): number {
     return this.#free;
@@ -280,7 +271,7 @@ export class Space implements Disposable {
     return this.#isReplenishing || this.#writing !== null;
   }
 
-  /** Like reserve(), but waits for node.lock, so false means that there is no space. @throws CacheDirectoryError */
+  /** Reserves `bytes`, rounded by bytesOnDisk(). Waits for node.lock, so false means no space. @throws CacheDirectoryError */
   async reserveSoon(bytes: number): Promise<boolean> {
     this.#fitSlab();
     if (bytes > this.#free && this.#couldGrow(bytes) && !(await this.#directory.withNodeLock(() => this.#grow(bytes)))) return false;
@@ -435,20 +426,6 @@ export class Space implements Disposable {
 
   #couldGrow(bytes: number): boolean {
     return !this.#closed && this.#settled + this.#pending + bytes <= this.maxBytes;
-  }
-
-  #growNow(bytes: number): boolean {
-    if (!this.#couldGrow(bytes) || performance.now() < this.#refusedUntil) return false;
-    try {
-      const grown = this.#directory.tryWithNodeLock(() => this.#grow(bytes));
-      if (grown === null) return false;
-      if (!grown.result) this.#refusedUntil = performance.now() + REFUSAL_MS;
-      return grown.result;
-    } catch {
-      // The cache directory is gone or unreadable, so refuse.
-      this.#refusedUntil = performance.now() + REFUSAL_MS;
-      return false;
-    }
   }
 
   /** Grows the slab to at least `bytes`, under node.lock. Returns false if a limit forbids it. */

@@ -83,7 +83,7 @@ async function churn(pool: Pool, chance: Chance): Promise<void> {
   // On a busy machine, a count may still be zero when the line arrives.
   for (let i = 0; !stopped || Math.min(counts.refused, counts.written) === 0; i++) {
     const bytes = bytesOnDisk(1 + Math.floor((chance.below(1_000) / 1_000) ** 4 * 4 * KIB * KIB));
-    if (pool.space.reserve(bytes)) {
+    if (await pool.space.reserveSoon(bytes)) {
       const path = join(pool.filesPath, String(i));
       writeFileSync(path, Buffer.alloc(bytes, MARKER));
       pool.space.settle(bytes);
