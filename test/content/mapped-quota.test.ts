@@ -123,6 +123,24 @@ test("[MAP-6] pages that a mapping only loads show no blocks, and give their spa
   await until(async () => Number(await runOk("stat", ["-fc", "%a", other.path])) * 4_096 > 5 * 2 ** 20, "the space after the close");
 });
 
+test("[MAP-6] loaded holes give their space back when another mount has brought the limit near", async () => {
+  await limit("neared", "600M");
+  await using mount = await TestMount.mount(node, { tenant: "neared" });
+  await using other = await TestMount.mount(node, { tenant: "neared" });
+  const code = py`
+    mapping = mmap.mmap(create("sparse", 32 * MIB), 0); print(any(mapping[::PAGE]))
+    # The pages are also dropped after 40 s, wherever the limit is.
+    end = time.monotonic() + 35
+    os.chdir(sys.argv[2]); filler = create("filler", 0)
+    def reserves(size):
+        while time.monotonic() < end:
+            try: os.posix_fallocate(filler, 0, size); return True
+            except OSError as error: assert error.errno == errno.EDQUOT; time.sleep(0.2)
+    print(reserves(400 * MIB) and reserves(570 * MIB))
+  `;
+  expect(await python(mount, code, other.path)).toBe("False\nTrue\n");
+});
+
 test("[MAP-6] stores that are not written back yet keep their space from another mount", async () => {
   await limit("raced", "16M");
   await using mount = await TestMount.mount(node, { tenant: "raced" });

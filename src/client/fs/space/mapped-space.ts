@@ -209,10 +209,11 @@ export class MappedSpace {
 
   /** Starts to free the credit of idle files. Call it regularly. */
   freeIdle(): void {
-    for (const [inode, file] of this.#files) {
-      const idleMs = this.#isShort(file.namespace) ? IDLE_IF_SHORT_MS : IDLE_MS;
-      if (file.heldBytes >= IDLE_KEPT_BYTES && performance.now() - file.filledMs > idleMs) void this.#drop(inode, file);
-    }
+    const holders = [...this.#files].filter(([, { heldBytes }]) => heldBytes >= IDLE_KEPT_BYTES);
+    // Nothing tells this mount when others bring the limit near.
+    for (const namespace of new Set(holders.map(([, file]) => file.namespace))) if (namespace.isConnected) void namespace.shard.noteSpace();
+    for (const [inode, file] of holders)
+      if (performance.now() - file.filledMs > (this.#isShort(file.namespace) ? IDLE_IF_SHORT_MS : IDLE_MS)) void this.#drop(inode, file);
   }
 
   /** Call it when no descriptor with O_RDWR is left. The kernel has written all stores back by then. */
