@@ -13,3 +13,12 @@ export function discard(error: unknown, ...expected: readonly ErrorClass[]): und
   const isOneOf = (classes: readonly ErrorClass[]): boolean => classes.some((each) => error instanceof each);
   if (isOneOf(BUG_CLASSES) && !isOneOf(expected)) violated("expected errors", { err: error });
 }
+
+/** The result of the synchronous `read`, or `fallback` after a failure, which goes to `discard`. */
+export function orFallback<T, D>(fallback: D, read: () => T): T | D {
+  try {
+    return read();
+  } catch (error) {
+    return discard(error) ?? fallback;
+  }
+}

@@ -1,6 +1,6 @@
 /** Decides whether a client's certificate is revoked: by its serial number, or by its tenant's cutoff (common/pki/cutoff.ts). */
 
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import type { GrantRecords } from "#common/pki/grant-records.ts";
 import type { RevokedList } from "#common/pki/revoked.ts";
 import type { Peer } from "#common/transport/transport.ts";
@@ -34,12 +34,7 @@ export class RevocationCheck {
    */
   isCutOff(tenant: string, serial: string): boolean {
     if (!this.#revoked.cutoffs.covers(tenant, serial)) return false;
-    try {
-      return this.#records.get(tenant, serial.toLowerCase()) === null;
-    } catch (error) {
-      // An unreadable record proves nothing.
-      discard(error);
-      return true;
-    }
+    // An unreadable record proves nothing.
+    return orFallback(true, () => this.#records.get(tenant, serial.toLowerCase()) === null);
   }
 }

@@ -14,7 +14,7 @@
 
 import { z } from "zod";
 import { parseJson } from "#common/config/syntax/text-file.ts";
-import { discard } from "#common/discard.ts";
+import { discard, orFallback } from "#common/discard.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { positionSchema, type Timeline, timeOf } from "#node/datadir/timeline.ts";
 import type { StoreRecords } from "./store-records.ts";
@@ -44,12 +44,7 @@ export type Standing =
 /** The store's claim, or null if there is none. A term's record has the same form. @throws NodeError, and the system's errors */
 export async function readClaim(records: StoreRecords, name = CLAIM): Promise<Claim | "corrupt" | null> {
   const bytes = await records.get(name);
-  try {
-    return bytes === null ? null : parseJson(bytes, claimSchema);
-  } catch (error) {
-    discard(error);
-    return "corrupt";
-  }
+  return orFallback("corrupt", () => (bytes === null ? null : parseJson(bytes, claimSchema)));
 }
 
 /** No metadata contains the position, so earlier releases refuse the store too. @throws NodeError, and the system's errors */

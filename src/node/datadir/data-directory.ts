@@ -38,7 +38,7 @@
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { formatOfFile } from "./stored-format.ts";
@@ -189,13 +189,8 @@ export class DataDirectory {
   }
 
   #hasFormat1(): boolean {
-    try {
-      return formatOfFile(this.database) === 1;
-    } catch (error) {
-      // Locked or unreadable. The mode is reported first.
-      discard(error);
-      return false;
-    }
+    // If the database is locked or unreadable, the mode is reported first.
+    return orFallback(false, () => formatOfFile(this.database) === 1);
   }
 
   /**

@@ -8,7 +8,7 @@ import { readFileSync } from "node:fs";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { z } from "zod";
 import { Serial } from "#common/async/serial.ts";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import type { Logger } from "#common/log.ts";
 import { replaceFile } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
@@ -347,10 +347,5 @@ function newRound(begun: Date, ended: Date | null): ScrubState {
 
 /** The saved state of the scrub, or null if the file is missing or invalid. */
 function readState(path: string): ScrubState | null {
-  try {
-    return stateSchema.parse(JSON.parse(readFileSync(path, "utf8")));
-  } catch (error) {
-    discard(error);
-    return null;
-  }
+  return orFallback(null, () => stateSchema.parse(JSON.parse(readFileSync(path, "utf8"))));
 }

@@ -5,6 +5,7 @@
 import { writeSync } from "node:fs";
 import { constants } from "node:os";
 import { type MountReport, mountReportSchema, REPORT_XATTR } from "#client/control/mount-report.ts";
+import { orDefault } from "#common/or-default.ts";
 import { detachesChildren } from "#common/process/lifecycle/child-group.ts";
 import { CHILD_NAME, sameProgram } from "#common/process/lifecycle/own-command.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
@@ -47,11 +48,7 @@ function commandFor(mount: MountEntry): string[] {
 function responseOf(status: number | null, output: string): MountResponse {
   if (status === null) return "silent";
   if (status === constants.errno.ENOTCONN || status === constants.errno.ECONNABORTED) return "dead";
-  try {
-    return mountReportSchema.parse(JSON.parse(output));
-  } catch {
-    return "unknown";
-  }
+  return orDefault("unknown", () => mountReportSchema.parse(JSON.parse(output)));
 }
 
 export async function askThroughKernel(mount: MountEntry): Promise<MountResponse> {

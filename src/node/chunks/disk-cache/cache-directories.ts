@@ -10,7 +10,7 @@ import { z } from "zod";
 import { withTimeout } from "#common/async/timeout.ts";
 import { codeOf } from "#common/code-of.ts";
 import { parseJson } from "#common/config/syntax/text-file.ts";
-import { discard } from "#common/discard.ts";
+import { discard, orFallback } from "#common/discard.ts";
 import { messageOf } from "#common/message-of.ts";
 import { replaceFileSync } from "#common/process/replace-file.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -85,10 +85,5 @@ export function isMissing(error: unknown): boolean {
 /** A corrupt list only leaves files behind, and never names another directory for deletion. */
 function readList(path: string): string[] {
   if (!existsSync(path)) return [];
-  try {
-    return parseJson(readFileSync(path), z.array(z.string())).filter((listed) => basename(listed).startsWith(PREFIX));
-  } catch (error) {
-    discard(error);
-    return [];
-  }
+  return orFallback([], () => parseJson(readFileSync(path), z.array(z.string())).filter((listed) => basename(listed).startsWith(PREFIX)));
 }

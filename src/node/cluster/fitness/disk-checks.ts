@@ -1,6 +1,6 @@
 /** The checks of the metadata disk. A disk that blocks the main thread needs none, because the node's lease then expires. */
 import { constants, open } from "node:fs/promises";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DiskReserve } from "#node/disk/disk-reserve.ts";
 
@@ -23,10 +23,5 @@ export type FreeSpace = "enough" | "low" | "none";
 
 export function freeSpaceOf(directory: string): FreeSpace {
   const reserve = new DiskReserve(directory);
-  try {
-    return reserve.problem === null ? "enough" : reserve.isFull ? "none" : "low";
-  } catch (error) {
-    discard(error);
-    return "low";
-  }
+  return orFallback("low", () => (reserve.problem === null ? "enough" : reserve.isFull ? "none" : "low"));
 }

@@ -1,6 +1,6 @@
 /** The health of each live node, as it publishes it in health/<node>. See ../fitness/fitness.ts. */
 import { z } from "zod";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { KnownKeys } from "./read-keys.ts";
 
@@ -38,12 +38,7 @@ export function healthOf(state: Pick<KnownKeys, "text" | "modRevision">, node: s
   // The report of a killed process remains until its lease ends.
   if (text === null || state.text(Key.node(node)) === null || state.modRevision(Key.health(node)) < state.modRevision(Key.node(node)))
     return null;
-  try {
-    return healthSchema.parse(JSON.parse(text));
-  } catch (error) {
-    discard(error);
-    return null;
-  }
+  return orFallback(null, () => healthSchema.parse(JSON.parse(text)));
 }
 
 export type ClusterHealth = ReadonlyMap<string, NodeHealth>;

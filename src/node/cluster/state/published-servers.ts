@@ -1,6 +1,6 @@
 /** The chunk servers of each live node, in servers/<node>. A node without any serves chunks in its own process. */
 import { z } from "zod";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "./cluster-state.ts";
 import { healthOf } from "./node-health.ts";
@@ -13,12 +13,7 @@ export function serversOf(state: Pick<ClusterState, "text" | "modRevision">, nod
   const key = Key.servers(node);
   // A node writes both keys when it joins. A list that is older than the node's key is left from its former lease.
   if (state.text(Key.node(node)) === null || state.modRevision(key) < state.modRevision(Key.node(node))) return [];
-  try {
-    return serversSchema.parse(JSON.parse(state.text(key) ?? ""));
-  } catch (error) {
-    discard(error);
-    return [];
-  }
+  return orFallback([], () => serversSchema.parse(JSON.parse(state.text(key) ?? "")));
 }
 
 /** The addresses over which mounts spread their chunks. Unfit nodes are left out while another remains. */

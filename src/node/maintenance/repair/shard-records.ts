@@ -3,7 +3,7 @@
  * So the index tells which of a bad page's rows are current, and names the rows that are gone.
  */
 import type { Database, Statement } from "bun:sqlite";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import { inodeKey, inodeOfKey, isAttrKey, isFileRecordKey } from "#common/protocol/model/record-keys.ts";
 import { RETAINED_COUNTERS_MIN_BYTES } from "#node/metadata/history/history.ts";
@@ -45,12 +45,7 @@ DELETE FROM unmatched;
 
 function passesChecksum({ key, version, link, crc, value }: Stored): boolean {
   if (typeof key !== "number") return recordCrc(key, version, link, value) === crc;
-  try {
-    return typeof JSON.parse(new TextDecoder().decode(value)) === "object";
-  } catch (error) {
-    discard(error);
-    return false;
-  }
+  return orFallback(false, () => typeof JSON.parse(new TextDecoder().decode(value)) === "object");
 }
 
 function inodeOf({ key }: Place): number {

@@ -3,7 +3,7 @@
  * cluster. No request sets it, so no client can hide that backups have stopped.
  */
 import { readFileSync } from "node:fs";
-import { discard } from "#common/discard.ts";
+import { orFallback } from "#common/discard.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 /** Milliseconds since 1970, or null if there is no valid record. */
@@ -13,10 +13,5 @@ export function parseLastBackup(record: string | null): number | null {
 
 /** A single node's record. An unreadable one counts as no backup, which raises the alert. */
 export function readLastBackup(directory: DataDirectory): string | null {
-  try {
-    return readFileSync(directory.lastBackup, "utf8");
-  } catch (error) {
-    discard(error);
-    return null;
-  }
+  return orFallback(null, () => readFileSync(directory.lastBackup, "utf8"));
 }
