@@ -43,115 +43,59 @@ import { replaceFileSync } from "#common/process/replace-file.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { formatOfFile } from "./stored-format.ts";
 
-export class DataDirectory {
+/** A base class, because its constructor runs before the fields of DataDirectory are initialized. */
+class Directory {
   readonly path: string;
+
+  constructor(path: string) {
+    this.path = path;
+  }
+}
+
+export class DataDirectory extends Directory {
+  readonly database = join(this.path, "node.db");
+  readonly pki = join(this.path, "pki");
+  readonly audit = join(this.path, "audit.log");
+  readonly listen = join(this.path, "listen");
+  readonly lastStart = join(this.path, "last-start.json");
+  readonly policy = join(this.path, "policy.json");
+  readonly limits = join(this.path, "limits.json");
+  readonly quotaScopes = join(this.path, "quota-scopes.json");
+  readonly chunksPlace = join(this.path, "chunks.json");
+  readonly chunkNames = join(this.path, "chunk-names.db");
+  readonly chunkDisks = join(this.path, "chunk-disks");
+  readonly stores = join(this.path, "stores.json");
+  readonly chunkCache = join(this.path, "chunk-cache");
+  readonly chunkCacheDirs = join(this.path, "chunk-cache-dirs.json");
+  readonly timeline = join(this.path, "history.json");
+  readonly etcdSeen = join(this.path, "etcd-seen.json");
+  readonly catalog = join(this.path, "catalog.json");
+  readonly sharedFiles = join(this.path, "shared-files.json");
+  readonly provenTime = join(this.path, "proven-time.json");
+  readonly metadataCopy = join(this.path, "metadata-copy");
+  readonly scrub = join(this.path, "scrub.json");
+  readonly control = join(this.path, "control.sock");
+  readonly snapshot = join(this.path, "snapshot");
+  readonly backupWork = join(this.path, "backup-work");
+  readonly lastBackup = join(this.path, "last-backup");
+  readonly verifyWork = join(this.path, "verify-work");
+  readonly member = join(this.path, "member");
+  readonly probe = join(this.path, "probe");
+  readonly importing = join(this.path, "importing");
+  readonly restoring = join(this.path, "restoring");
+  readonly restored = join(this.path, "restored");
+  readonly tenants = join(this.path, "tenants");
   /** The chunk directory that a cluster's nodes share, if any. */
   readonly sharedChunks: string | null;
   /** This node's name in the shared chunk directory. */
   readonly #node: string;
 
   constructor(path: string, sharedChunks: string | null = null, node = "") {
-    this.path = path;
+    super(path);
     this.sharedChunks = sharedChunks;
     this.#node = node;
   }
 
-  get database(): string {
-    return join(this.path, "node.db");
-  }
-  get pki(): string {
-    return join(this.path, "pki");
-  }
-  get audit(): string {
-    return join(this.path, "audit.log");
-  }
-  get listen(): string {
-    return join(this.path, "listen");
-  }
-  get lastStart(): string {
-    return join(this.path, "last-start.json");
-  }
-  get policy(): string {
-    return join(this.path, "policy.json");
-  }
-  get limits(): string {
-    return join(this.path, "limits.json");
-  }
-  get quotaScopes(): string {
-    return join(this.path, "quota-scopes.json");
-  }
-  get chunksPlace(): string {
-    return join(this.path, "chunks.json");
-  }
-  get chunkNames(): string {
-    return join(this.path, "chunk-names.db");
-  }
-  get chunkDisks(): string {
-    return join(this.path, "chunk-disks");
-  }
-  get stores(): string {
-    return join(this.path, "stores.json");
-  }
-  get chunkCache(): string {
-    return join(this.path, "chunk-cache");
-  }
-  get chunkCacheDirs(): string {
-    return join(this.path, "chunk-cache-dirs.json");
-  }
-  get timeline(): string {
-    return join(this.path, "history.json");
-  }
-  get etcdSeen(): string {
-    return join(this.path, "etcd-seen.json");
-  }
-  get catalog(): string {
-    return join(this.path, "catalog.json");
-  }
-  get sharedFiles(): string {
-    return join(this.path, "shared-files.json");
-  }
-  get provenTime(): string {
-    return join(this.path, "proven-time.json");
-  }
-  get metadataCopy(): string {
-    return join(this.path, "metadata-copy");
-  }
-  get scrub(): string {
-    return join(this.path, "scrub.json");
-  }
-  get control(): string {
-    return join(this.path, "control.sock");
-  }
-  get snapshot(): string {
-    return join(this.path, "snapshot");
-  }
-  get backupWork(): string {
-    return join(this.path, "backup-work");
-  }
-  get lastBackup(): string {
-    return join(this.path, "last-backup");
-  }
-  get verifyWork(): string {
-    return join(this.path, "verify-work");
-  }
-  get member(): string {
-    return join(this.path, "member");
-  }
-  get probe(): string {
-    return join(this.path, "probe");
-  }
-  get importing(): string {
-    return join(this.path, "importing");
-  }
-  get restoring(): string {
-    return join(this.path, "restoring");
-  }
-  get restored(): string {
-    return join(this.path, "restored");
-  }
-  get tenants(): string {
-    return join(this.path, "tenants");
-  }
   chunks(tenant: string): string {
     return this.sharedChunks === null ? join(this.tenants, tenant, "chunks") : join(this.sharedChunks, tenant);
   }
