@@ -68,8 +68,7 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
   const directory = new DataDirectory(job.dataDir);
   const sources = job.from.map((path) => new DataDirectory(path));
   const disks = readDisks(sources, file.cluster);
-  const etcd = etcdOf(file);
-  using _etcd = { [Symbol.dispose]: () => etcd.close() };
+  using etcd = etcdOf(file);
   await requireStopped(file, etcd);
   // A recovery deletes the record in etcd, so an old cluster file would bring its CA back.
   for (const cert of [(await readRecordedCa(etcd, file)).cert, ...sources.map(({ pki }) => readCluster(pki).ca.cert)])

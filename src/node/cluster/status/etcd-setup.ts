@@ -23,7 +23,8 @@ const CORRUPTING_RELEASES = /^3\.5\.[0-2](?!\d)/;
  */
 async function areSeparate(file: ClusterFile, first: string, second: string): Promise<boolean> {
   const clientOf = (endpoint: string) => etcdOf({ ...file, etcd: { ...file.etcd, endpoints: [endpoint] } });
-  const [granter, revoker] = [clientOf(first), clientOf(second)];
+  using granter = clientOf(first);
+  using revoker = clientOf(second);
   const startMs = performance.now();
   try {
     await revoker.revokeLease((await granter.grantLease(PROBE_LEASE_SECONDS)).id);
@@ -32,9 +33,6 @@ async function areSeparate(file: ClusterFile, first: string, second: string): Pr
     if (!(error instanceof GrpcError)) throw error;
     // A member that is down or has no quorum proves nothing, and neither does a lease that has expired while this process was stopped.
     return error.status === NOT_FOUND && performance.now() - startMs < PROBE_LEASE_SECONDS * 1_000;
-  } finally {
-    granter.close();
-    revoker.close();
   }
 }
 

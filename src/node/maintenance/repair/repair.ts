@@ -205,12 +205,11 @@ export async function healNodeDatabase(directory: DataDirectory, say: (line: str
 export async function repairDataDirectory(dataDir: string, say: (line: string) => void): Promise<RepairReport> {
   const directory = new DataDirectory(dataDir);
   if (!existsSync(directory.database)) throw new Error(`${dataDir}: not a storage node's data directory`);
-  using held = new DisposableStack();
-  held.use(keepingOwner(directory.path));
+  using _owner = keepingOwner(directory.path);
   const repair = new Repair(directory, say);
   await repair.repairNodeDatabase();
   if (repair.report.failed > 0) return repair.report;
-  const database = held.adopt(new NodeDatabase(directory.database), (opened) => opened.close());
+  using database = new NodeDatabase(directory.database);
   for (const path of shardFiles(directory)) await repair.repairShard(path, database);
   await repair.repairGrants();
   await repair.repairLedger();

@@ -27,8 +27,7 @@ export function keepShreds(directory: DataDirectory, known: Iterable<string>, re
   const marked = records.filter(({ shredded }) => shredded !== undefined);
   const tenants = new Set([...known, ...marked.map(({ tenant }) => tenant)]).difference(new Set(revived));
   if (tenants.size === 0 && revived.length === 0) return [];
-  const database = new NodeDatabase(directory.database);
-  using _database = { [Symbol.dispose]: () => database.close() };
+  using database = new NodeDatabase(directory.database);
   const lost = revived.find((tenant) => database.isShredded(tenant));
   if (lost !== undefined) throw notRevivable(lost);
   for (const { shredded: _, ...record } of marked) if (revived.includes(record.tenant)) replaceRecord(directory.pki, record);
