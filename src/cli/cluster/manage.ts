@@ -8,7 +8,7 @@ import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
 import { below, Key } from "#node/cluster/layout/key-layout.ts";
 import { tenantsDependingOn } from "#node/cluster/state/holdings.ts";
 import { moveOf, unreachedNodes } from "#node/cluster/state/homes.ts";
-import { type KnownKeys, readKeys } from "#node/cluster/state/read-keys.ts";
+import { type KnownKeys, readKeys, readTexts } from "#node/cluster/state/read-keys.ts";
 import { oldEtcdNotice, separateEtcdsProblem } from "#node/cluster/status/etcd-setup.ts";
 import { etcdState, nodeState, reportCluster, serversState, storeState } from "#node/cluster/status/report.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
@@ -89,11 +89,7 @@ async function untilDrained(etcd: EtcdClient, prefix: string, node: string): Pro
   let [fewest, newest, stalledMs, polledMs] = [Number.POSITIVE_INFINITY, 0, 0, performance.now()];
   const outcome = async (): Promise<number | null> => {
     const kinds = [Key.tenant, Key.owner, Key.moving, Key.drain, Key.undone, Key.member, Key.copying];
-    const { state } = await readKeys(
-      etcd,
-      prefix,
-      kinds.map((kind) => kind.below()),
-    );
+    const { state } = await readKeys(etcd, prefix, kinds);
     const tenants = [...state.below(Key.tenant.below())]
       .map(([tenant]) => tenant)
       .filter((tenant) => (state.text(Key.owner(tenant)) ?? node) === node || moveOf(state, tenant)?.from === node);
@@ -116,10 +112,8 @@ export async function clusterDrain(node: string, options: ClusterOptions): Promi
     await requireMember(etcd, prefix, node);
     if (!(await isRunning(etcd, prefix, node)))
       throw new CommandError(ExitStatus.failure, `node ${node} is not running, so there is nothing to drain`);
-    const draining = new Set(
-      (await etcd.list(prefix + Key.drain.below())).values.map(({ key }) => key.slice((prefix + Key.drain.below()).length)),
-    );
-    const others = (await etcd.list(prefix + Key.node.below())).values.map(({ key }) => key.slice((prefix + Key.node.below()).length));
+    const draining = await readTexts(etcd, prefix + Key.drain.below());
+    const others = (await readTexts(etcd, prefix + Key.node.below())).keys();
     if (!others.some((other) => other !== node && !draining.has(other)))
       throw new CommandError(
         ExitStatus.failure,
@@ -140,11 +134,7 @@ export async function clusterDrain(node: string, options: ClusterOptions): Promi
 async function lastCopiesOn(etcd: EtcdClient, prefix: string, node: string): Promise<string | null> {
   // base/ before has/: both rise during writes, and the other order would make a complete node look outdated.
   const kinds = [Key.ns, Key.base, Key.keys, Key.has, Key.corrupt, Key.shredded, Key.node];
-  const { state } = await readKeys(
-    etcd,
-    prefix,
-    kinds.map((kind) => kind.below()),
-  );
+  const { state } = await readKeys(etcd, prefix, kinds);
   const tenants = tenantsDependingOn(state, node);
   if (tenants.length === 0) return null;
   const more = tenants.length > NAMED_MAX ? ` and ${tenants.length - NAMED_MAX} more` : "";

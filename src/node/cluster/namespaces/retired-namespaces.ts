@@ -12,6 +12,7 @@ import { formatRetired, Key, parseRetired } from "../layout/key-layout.ts";
 import type { Ownership } from "../membership/ownership.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
+import { readTexts } from "../state/read-keys.ts";
 
 /** The prefix before the name in a RetiredShard's id. No namespace's name begins with a dot. */
 const ID_PREFIX = ".kept-";
@@ -45,10 +46,7 @@ export class RetiringEngine implements MetadataEngine {
   async load(tenant: string): Promise<void> {
     const { etcd, prefix, logs, ownership } = this.#parts;
     this.#log = ownership.logOf(tenant);
-    const start = prefix + Key.retired.below(tenant);
-    const texts = new Map(
-      (await etcd.list(start)).values.map(({ key, value }) => [key.slice(start.length), Buffer.from(value).toString()]),
-    );
+    const texts = await readTexts(etcd, prefix + Key.retired.below(tenant));
     for (const namespace of logs.namespaces(tenant)) {
       const untilSec = parseRetired(texts.get(namespace) ?? null, logs.log(tenant, namespace).mark.toHex());
       if (untilSec !== null) this.#retired.set(ID_PREFIX + namespace, retiredShard(namespace, untilSec));

@@ -25,15 +25,7 @@ export async function verifyReplicas({ file, work, corruptAtOwner, stop, onCorru
   const etcd = etcdOf(file);
   try {
     const prefix = prefixOf(file);
-    const { state } = await readKeys(etcd, prefix, [
-      Key.base.below(),
-      Key.has.below(),
-      Key.member.below(),
-      Key.node.below(),
-      Key.ns.below(),
-      Key.owner.below(),
-      Key.shredded.below(),
-    ]);
+    const { state } = await readKeys(etcd, prefix, [Key.base, Key.has, Key.member, Key.node, Key.ns, Key.owner, Key.shredded]);
     const tell = (node: string, { tenant, namespace }: ShardName) =>
       etcd.txn([], [{ put: prefix + Key.corrupt(node, tenant, namespace), value: "" }]);
     const members = [...state.below(Key.member.below())].map(([node]) => node);

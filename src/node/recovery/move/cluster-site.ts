@@ -17,6 +17,7 @@ import type { Compare } from "#node/cluster/etcd/messages.ts";
 import { requireKnownFormat } from "#node/cluster/layout/cluster-format.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
 import { requireClusterCa } from "#node/cluster/membership/cluster-ca.ts";
+import { readTexts } from "#node/cluster/state/read-keys.ts";
 import { EtcdTimeline, readSeen } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type ReferencePage, scanDirectory } from "#node/maintenance/reference-scan.ts";
@@ -109,9 +110,8 @@ export class ClusterSite implements Site {
     return `${JSON.stringify({ ...this.#move.file, ...this.#move.to, moves: this.#moves }, null, 2)}\n`;
   }
 
-  async #below(start: string): Promise<Map<string, string>> {
-    const { values } = await this.#etcd.list(this.#prefix + start);
-    return new Map(values.map(({ key, value }) => [key.slice((this.#prefix + start).length), Buffer.from(value).toString()]));
+  #below(start: string): Promise<Map<string, string>> {
+    return readTexts(this.#etcd, this.#prefix + start);
   }
 
   async tenants(): Promise<string[]> {
