@@ -11,8 +11,7 @@ export async function copyAndCheck(job: StoreCopy): Promise<CopyCounts> {
   // The bulk may take days, so the references are read afterwards. The second pass meets its faults again.
   const bulk = isSwitch ? NOTHING_COPIED : await copyStore(job, referenced, () => undefined);
   const references = await site.references(journal);
-  if (references === null) onCorruption("warning: only the switch will notice a missing chunk; upgrade the node to learn of it earlier");
-  for await (const { tenant, ids } of references?.pages ?? []) for (const id of ids) referenced.of(tenant).add(id);
+  for await (const { tenant, ids } of references.pages) for (const id of ids) referenced.of(tenant).add(id);
 
   let damages = 0;
   const report = (tenant: string, id: string, fault: Fault): void => {
@@ -25,7 +24,7 @@ export async function copyAndCheck(job: StoreCopy): Promise<CopyCounts> {
     const bytes = Uint8Array.fromHex(id);
     if (referenced.of(tenant).has(bytes)) (fault === "is missing" ? missing : corrupt).of(tenant).add(bytes);
     // A running node may have collected garbage since the listing.
-    else if (references?.isExact !== true && (isSwitch || fault !== "is missing")) report(tenant, id, fault);
+    else if (!references.isExact && (isSwitch || fault !== "is missing")) report(tenant, id, fault);
   };
   const counts = await copyStore(job, referenced, onFault, bulk);
   if (missing.total + corrupt.total > 0) await reportReferenced(job, missing, corrupt, report);
@@ -46,8 +45,8 @@ async function reportReferenced(
     reported.of(tenant).add(id);
   };
   const references = await site.references(journal);
-  if (references?.isExact !== true) for (const [tenant, ids] of [...missing, ...corrupt]) for (const id of ids) reportOnce(tenant, id);
-  for await (const { tenant, shard, ids } of references?.pages ?? []) {
+  if (!references.isExact) for (const [tenant, ids] of [...missing, ...corrupt]) for (const id of ids) reportOnce(tenant, id);
+  for await (const { tenant, shard, ids } of references.pages) {
     for (const id of ids.filter((one) => missing.of(tenant).has(one) || corrupt.of(tenant).has(one))) {
       if (shard !== null) users.add(`tenant ${tenant}: ${describeUser(shard)}`);
       reportOnce(tenant, id);

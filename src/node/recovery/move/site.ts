@@ -26,8 +26,8 @@ export interface Site extends AsyncDisposable {
   tenants(): Promise<string[]>;
   /** See chunk-names.ts. */
   nameNumbers(tenant: string): Promise<ReadonlyMap<string, number>>;
-  /** The referenced chunks. A running single node may collect some soon afterwards. null: the running node cannot tell. */
-  references(journal: CopyJournal): Promise<References | null>;
+  /** The referenced chunks. A running single node may collect some soon afterwards. */
+  references(journal: CopyJournal): Promise<References>;
   /** From one moment within this call on, nodes start only on the target. */
   commit(target: RawStore, reservation: string): Promise<void>;
 }
