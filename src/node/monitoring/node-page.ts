@@ -1,5 +1,6 @@
 /** The data of the node's dashboard. */
 
+import { tabulate } from "#common/dashboard/columns.ts";
 import type { PageCounters, PageData, PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { UNKNOWN_SPACE } from "#node/chunks/objects/object-place.ts";
@@ -65,21 +66,13 @@ function tenantTable(tenants: readonly TenantNumbers[], isAlone: boolean): PageT
   return {
     title: "Tenants",
     empty: isAlone ? "No tenant has connected yet." : "This node serves no tenant now.",
-    columns: [
-      { name: "tenant", unit: "text" },
-      { name: "stored", unit: "bytes" },
-      { name: "limit", unit: "bytes" },
-      { name: "files and directories", unit: "count" },
-      { name: "namespaces", unit: "count" },
-      { name: "sessions", unit: "count" },
-    ],
-    rows: tenants.map(({ tenant, usage, limitBytes, namespaces, sessions }) => [
-      tenant,
-      usage?.bytes ?? null,
-      limitBytes,
-      usage?.inodes ?? null,
-      namespaces,
-      sessions,
+    ...tabulate(tenants, [
+      ["tenant", "text", ({ tenant }) => tenant],
+      ["stored", "bytes", ({ usage }) => usage?.bytes ?? null],
+      ["limit", "bytes", ({ limitBytes }) => limitBytes],
+      ["files and directories", "count", ({ usage }) => usage?.inodes ?? null],
+      ["namespaces", "count", ({ namespaces }) => namespaces],
+      ["sessions", "count", ({ sessions }) => sessions],
     ]),
   };
 }
@@ -88,29 +81,17 @@ function namespaceTable({ listed, omitted }: NamespaceListing): PageTable {
   return {
     title: omitted === 0 ? "Namespaces" : `Namespaces: the fullest and largest ${NAMESPACES_MAX} of ${NAMESPACES_MAX + omitted}`,
     empty: "This node serves no namespace now.",
-    columns: [
-      { name: "tenant", unit: "text" },
-      { name: "namespace", unit: "text" },
-      { name: "quota used", unit: "fill" },
-      { name: "stored", unit: "bytes" },
-      { name: "limit", unit: "bytes" },
-      { name: "files and directories", unit: "count" },
-      { name: "inode limit", unit: "count" },
-      { name: "snapshots", unit: "count" },
-      { name: "sessions", unit: "count" },
-      { name: "grants", unit: "count" },
-    ],
-    rows: listed.map(({ tenant, namespace, fill, bytes, limitBytes, inodes, limitInodes, snapshots, sessions, grants }) => [
-      tenant,
-      namespace,
-      fill,
-      bytes,
-      limitBytes,
-      inodes,
-      limitInodes,
-      snapshots,
-      sessions,
-      grants,
+    ...tabulate(listed, [
+      ["tenant", "text", ({ tenant }) => tenant],
+      ["namespace", "text", ({ namespace }) => namespace],
+      ["quota used", "fill", ({ fill }) => fill],
+      ["stored", "bytes", ({ bytes }) => bytes],
+      ["limit", "bytes", ({ limitBytes }) => limitBytes],
+      ["files and directories", "count", ({ inodes }) => inodes],
+      ["inode limit", "count", ({ limitInodes }) => limitInodes],
+      ["snapshots", "count", ({ snapshots }) => snapshots],
+      ["sessions", "count", ({ sessions }) => sessions],
+      ["grants", "count", ({ grants }) => grants],
     ]),
   };
 }

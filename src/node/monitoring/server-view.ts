@@ -1,5 +1,6 @@
 /** A node's chunk servers in child processes, for kiseki status, the metrics and the dashboard. */
 
+import { tabulate } from "#common/dashboard/columns.ts";
 import type { PageTable } from "#common/dashboard/page-data.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import { addCounts, nodeCounts, serverCounts } from "#node/health/node-counts.ts";
@@ -65,21 +66,16 @@ export function serverTables({ all }: ViewedServers): PageTable[] {
     {
       title: "Chunk servers",
       empty: "",
-      columns: [
-        { name: "server", unit: "text" },
-        { name: "port", unit: "text" },
-        { name: "state", unit: "text" },
-        { name: "restarts", unit: "count" },
-        { name: "connections", unit: "count" },
-        { name: "written", unit: "bytes" },
-        { name: "read", unit: "bytes" },
-        { name: "memory", unit: "bytes" },
-      ],
-      rows: all.map((server, index) => {
-        const { connections, counts, residentBytes } = server.report;
-        const names = [String(index), server.port?.toString() ?? null, stateOf(server)];
-        return [...names, server.restarts, connections, counts.carriedInBytes, counts.carriedOutBytes, residentBytes];
-      }),
+      ...tabulate(all, [
+        ["server", "text", (_, index) => String(index)],
+        ["port", "text", ({ port }) => port?.toString() ?? null],
+        ["state", "text", stateOf],
+        ["restarts", "count", ({ restarts }) => restarts],
+        ["connections", "count", ({ report }) => report.connections],
+        ["written", "bytes", ({ report }) => report.counts.carriedInBytes],
+        ["read", "bytes", ({ report }) => report.counts.carriedOutBytes],
+        ["memory", "bytes", ({ report }) => report.residentBytes],
+      ]),
     },
   ];
 }

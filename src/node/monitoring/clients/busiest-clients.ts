@@ -1,5 +1,6 @@
 /** The dashboard's table of the cluster's busiest clients. All viewers share its samples, which are taken only while someone looks. */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { tabulate } from "#common/dashboard/columns.ts";
 import { nameList } from "#common/dashboard/name-list.ts";
 import type { PageTable } from "#common/dashboard/page-data.ts";
 import { printable } from "#common/process/printable.ts";
@@ -44,31 +45,17 @@ function tableOf(ranked: readonly RatedClient[], gaps: readonly string[]): PageT
   return {
     title: gaps.length === 0 ? title : `${title} (${gaps.join("; ")})`,
     empty: "Nothing is mounted.",
-    columns: [
-      { name: "label", unit: "text" },
-      { name: "host", unit: "text" },
-      { name: "tenant", unit: "text" },
-      { name: "namespaces", unit: "text" },
-      { name: "kind", unit: "text" },
-      { name: "state", unit: "text" },
-      { name: "requests/s", unit: "count" },
-      { name: "written/s", unit: "bytes" },
-      { name: "read/s", unit: "bytes" },
-      { name: "owner's CPU", unit: "share" },
-    ],
-    rows: ranked
-      .slice(0, CLIENTS_MAX)
-      .map(({ client: { info, label }, rates }) => [
-        printable(label) || null,
-        printable(info.host),
-        info.tenant,
-        printable(nameList(info.namespaces)) || "all",
-        info.kind,
-        info.connections > 0 ? "connected" : "gone",
-        rates?.requestsPerSecond ?? null,
-        rates?.receivedBytesPerSecond ?? null,
-        rates?.sentBytesPerSecond ?? null,
-        rates?.cpuSecondsPerSecond ?? null,
-      ]),
+    ...tabulate(ranked.slice(0, CLIENTS_MAX), [
+      ["label", "text", ({ client }) => printable(client.label) || null],
+      ["host", "text", ({ client }) => printable(client.info.host)],
+      ["tenant", "text", ({ client }) => client.info.tenant],
+      ["namespaces", "text", ({ client }) => printable(nameList(client.info.namespaces)) || "all"],
+      ["kind", "text", ({ client }) => client.info.kind],
+      ["state", "text", ({ client }) => (client.info.connections > 0 ? "connected" : "gone")],
+      ["requests/s", "count", ({ rates }) => rates?.requestsPerSecond ?? null],
+      ["written/s", "bytes", ({ rates }) => rates?.receivedBytesPerSecond ?? null],
+      ["read/s", "bytes", ({ rates }) => rates?.sentBytesPerSecond ?? null],
+      ["owner's CPU", "share", ({ rates }) => rates?.cpuSecondsPerSecond ?? null],
+    ]),
   };
 }
