@@ -7,8 +7,7 @@ import { withClient } from "#client/assembly/with-client.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
 import { issueForTenant } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
-import { COUNTED } from "#common/protocol/messages/space.ts";
-import type { ResponseOf } from "#common/protocol/messages.ts";
+import { COUNTED, type Counted } from "#common/protocol/messages/space.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { setLimits } from "#node/maintenance/settings.ts";
@@ -21,18 +20,18 @@ import { limitsOf } from "../shared/options/limit-options.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { humanCount } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import { namespaceIn, namespaceLine } from "./limit-namespace.ts";
+import { namespaceIn } from "./limit-namespace.ts";
 import type { TenantLimitOptions } from "./options.ts";
 
-type Limits = ResponseOf<"tenantLimit">["limits"];
-type Used = ResponseOf<"tenantLimit">["used"];
+/** A namespace has no amount of namespaces. */
+type Amounts = Readonly<Partial<Record<Counted, number | null>>>;
 
 /** @throws CommandError, TransportError, NodeError */
 export async function limitTenantCommand(name: string, options: TenantLimitOptions): Promise<void> {
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
   const change = limitsOf(options);
-  const { namespace, dataDir, ca, json = false } = options;
+  const { namespace, dataDir, ca } = options;
   if (namespace !== undefined && change.namespaces !== undefined)
     throw new UsageError("--namespaces limits the whole tenant; give it without --namespace");
   const directory = dataDir !== undefined && ca === undefined ? directoryOf(name, resolve(dataDir)) : null;
@@ -45,10 +44,10 @@ export async function limitTenantCommand(name: string, options: TenantLimitOptio
   } else if (namespace !== undefined && directory !== null) {
     const ns = namespaceIn(directory, name, namespace);
     const { bytes = null, inodes = null } = limitsOfNamespace(await changeHere(directory, name, change, ns), ns);
-    process.stdout.write(`${namespaceLine(name, namespace, { bytes, inodes }, null, json)}\n`);
+    print(name, { bytes, inodes }, null, options);
   } else if (namespace !== undefined) {
     const { limits, used } = await onNode(name, options, change, (client) => limitNamespace(client, name, namespace, change));
-    process.stdout.write(`${namespaceLine(name, namespace, limits, used, json)}\n`);
+    print(name, limits, used, options);
   } else if (directory !== null) {
     const { bytes = null, inodes = null, namespaces = null } = await changeHere(directory, name, change);
     print(name, { bytes, inodes, namespaces }, null, options);
@@ -99,17 +98,17 @@ async function onNode<T>(
   return await withClient(addrs, await issueForTenant(resolve(ca), name), work);
 }
 
-/** Prints a tenant's limits. Only a running node knows `used`. */
-function print(name: string, limits: Limits, used: Used | null, { json }: TenantLimitOptions): void {
+/** Prints the limits of a tenant, or of the namespace in the options. Only a running node knows `used`. */
+function print(tenant: string, limits: Amounts, used: Amounts | null, { namespace, json }: TenantLimitOptions): void {
   if (json === true) {
     const set = Object.fromEntries(Object.entries(limits).filter(([, limit]) => limit !== null));
-    process.stdout.write(`${JSON.stringify({ tenant: name, ...set, ...(used === null ? {} : { used }) })}\n`);
+    process.stdout.write(`${JSON.stringify({ tenant, namespace, ...set, ...(used === null ? {} : { used }) })}\n`);
     return;
   }
-  const text = { bytes: formatSize, inodes: humanCount, namespaces: humanCount };
-  const said = COUNTED.map((what) => {
-    const limit = limits[what] === null ? "no limit" : text[what](limits[what]);
-    return `${what} ${used === null ? limit : `${text[what](used[what])} of ${limit}`}`;
+  const said = COUNTED.filter((what) => what in limits).map((what) => {
+    const text = what === "bytes" ? formatSize : humanCount;
+    const [limit, amount] = [limits[what] ?? null, used?.[what] ?? null];
+    return `${what} ${amount === null ? "" : `${text(amount)} of `}${limit === null ? "no limit" : text(limit)}`;
   });
-  process.stdout.write(`${[name, ...said].join("\t")}\n`);
+  process.stdout.write(`${[tenant, ...(namespace === undefined ? [] : [`namespace ${namespace}`]), ...said].join("\t")}\n`);
 }
