@@ -24,6 +24,7 @@ import { KEPT_POOLS, KEPT_START } from "./tables/kept-pools.ts";
 import { LATENCY } from "./tables/latency.ts";
 import { MODELS } from "./tables/models.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
+import { MOUNTERS } from "./tables/mounters.ts";
 import { PARALLEL } from "./tables/parallel.ts";
 import { SHARING } from "./tables/sharing.ts";
 import { STREAMS } from "./tables/streams.ts";
@@ -32,7 +33,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** The tables of docs/reference/BENCHMARKS.md, which a run without words measures. */
-const PUBLISHED = [TRAINING, KEPT_POOLS, KEPT_START, MODELS, CACHE_ENCRYPTION, WORKLOADS, LATENCY, STREAMS, PARALLEL];
+const PUBLISHED = [TRAINING, MOUNTERS, KEPT_POOLS, KEPT_START, MODELS, CACHE_ENCRYPTION, WORKLOADS, LATENCY, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/internals/COSTS.md, from which docs/reference/SCALING.md calculates. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
@@ -101,7 +102,9 @@ async function bench(words: readonly string[], { rounds, size, peers, against, p
   const plan = { rounds: rounds ?? null, size, hasPeers: peers, against: await binariesOf(against) };
   const results: Measured[] = [];
   for (const table of isPage ? PUBLISHED.filter(({ name }) => words.length === 0 || words.includes(name)) : select(words)) {
+    const startMs = performance.now();
     const result = await runTable(table, plan);
+    console.error(`${table.name} took ${Math.round((performance.now() - startMs) / 1_000)} s`);
     results.push(result);
     writeFileSync(join(REPO, "dist/bench.json"), JSON.stringify(results));
     console.log(`${tableOf(result)}\n`);

@@ -2,13 +2,14 @@
 import { type Measured, pairedRatio } from "./results.ts";
 
 /** The chart's measures, in pixels. */
-const LAYOUT = { width: 820, left: 190, right: 20, top: 62, bottom: 44, rowHeight: 19, legendEntry: 150 };
+const LAYOUT = { width: 820, left: 190, right: 20, top: 62, bottom: 44, rowHeight: 19, legendEntry: 120 };
 /** Colours that colour-blind readers can tell apart, and a shape each for print. */
 const MARKS = [
   '<circle r="5.5" fill="#0072b2"/>',
   '<rect x="-4" y="-4" width="8" height="8" fill="#d55e00"/>',
   '<path d="M0-5 5 4H-5z" fill="#009e73"/>',
   '<path d="M0-5 5 0 0 5-5 0z" fill="#cc79a7"/>',
+  '<path d="M0 5 5-4H-5z" fill="#e69f00"/>',
 ];
 
 /** The tables have the same base and the same first peer, which is the local disk. The first table has all other peers. */

@@ -3,7 +3,13 @@ import { markdownTable, ratio, standingOf } from "./report.ts";
 import { type Measured, pairedRatio } from "./results.ts";
 
 /** The README's words for each peer of BENCHMARKS.md. */
-const PEERS = { "ceph-fuse": "ceph-fuse", gocryptfs: "gocryptfs", passthrough_ll: "unencrypted FUSE in C", ext4: "local ext4" };
+const PEERS = {
+  "ceph-fuse": "ceph-fuse",
+  SeaweedFS: "SeaweedFS",
+  gocryptfs: "gocryptfs",
+  passthrough_ll: "unencrypted FUSE in C",
+  ext4: "local ext4",
+};
 /** The README's words for the rows that it repeats. */
 export const HEADLINE_ROWS = {
   "staged-epoch-110k": "first epoch over staged images of 110 KB",

@@ -1,10 +1,9 @@
 /** The state of the machine before a measurement, and its description. */
 import { readFileSync, writeFileSync } from "node:fs";
-import { open } from "node:fs/promises";
 import { availableParallelism, cpus, release, tmpdir, totalmem } from "node:os";
 import { runOk } from "#test/support/harness.ts";
-import type { MountOptions, Round } from "./scenario.ts";
-import { STEP_TIMEOUT_MS } from "./workload.ts";
+import type { Filesystem, MountOptions, Round } from "./scenario.ts";
+import { runAs, STEP_TIMEOUT_MS } from "./workload.ts";
 
 /** Every turn waits for at least one sample, so it is short: five of the kernel's ticks on each CPU. */
 const SAMPLE_MS = 50;
@@ -29,9 +28,8 @@ export async function settle(): Promise<void> {
 }
 
 /** Makes a filesystem store what it has buffered, so that its timers do not fire in the next one's turn. */
-export async function flush(mountpoint: string): Promise<void> {
-  await using root = await open(mountpoint);
-  await root.sync();
+export async function flush(filesystem: Filesystem): Promise<void> {
+  await runAs(filesystem, ["sync", filesystem.path]);
 }
 
 /** Drops all clean pages, dentries and inodes of the machine. */

@@ -30,22 +30,25 @@ export function turnOf(round: number, step: number): number {
   return 2 * (Math.floor(round / 2) + Math.floor(step / 2)) + ((round + step) % 2);
 }
 
+/** Unlike Promise.all(), it waits for all steps after a failure, so that cleanUp() does not end the filesystems under those that still run. */
+async function allEnded<T>(steps: readonly Promise<T>[]): Promise<T[]> {
+  await Promise.allSettled(steps);
+  return await Promise.all(steps);
+}
+
 function roundOf(contenders: readonly Contender[], number: number): Round {
   const all = contenders.map((contender) => ({ ...contender, number }));
   let steps = 0;
   return {
     number,
-    async together(step) {
-      // A failure must not end the filesystems under the steps that still run.
-      for (const outcome of await Promise.allSettled(all.map(step))) if (outcome.status === "rejected") throw outcome.reason;
-    },
+    together: async (step) => void (await allEnded(all.map(step))),
     async inTurn(step, bytes = 0) {
       for (const contender of inOrder(all, turnOf(number, steps++))) {
         await settle();
         // The data is cached once by a server or the local disk, and once by the mount.
         if (bytes > 0) await touchMemory(2 * contender.scaled(bytes));
         await step(contender);
-        await flush(contender.filesystem.path);
+        await flush(contender.filesystem);
       }
     },
   };
@@ -53,9 +56,8 @@ function roundOf(contenders: readonly Contender[], number: number): Round {
 
 async function runScenario(scenario: Scenario, subjects: readonly Subject[], plan: Plan): Promise<RowResult[]> {
   const results: RowResult[] = scenario.rows.map((row) => ({ ...row, values: {}, against: {} }));
-  const contenders: Contender[] = [];
   const scaled = (count: number): number => Math.ceil(count * plan.size);
-  const add = async (subject: Subject, binary: string, other: string | null): Promise<void> => {
+  const start = async (subject: Subject, binary: string, other: string | null): Promise<Contender> => {
     const record = (name: string, value: number): void => {
       const result = results.find((row) => row.name === name);
       if (result === undefined) throw new Error(`${name} is not a row of its scenario`);
@@ -64,12 +66,15 @@ async function runScenario(scenario: Scenario, subjects: readonly Subject[], pla
       if (other !== null) result.against[other] = samples;
       console.error(`${name}, ${subject.name}${other === null ? "" : ` (${other})`}: ${value.toFixed(1)} ${result.unit}`);
     };
-    contenders.push({ subject: subject.name, filesystem: await subject.start(binary), scaled, record, number: 0 });
+    return { subject: subject.name, filesystem: await subject.start(binary), scaled, record, number: 0 };
   };
-  for (const subject of subjects) {
-    if (subject.isKiseki || plan.hasPeers) await add(subject, KISEKI, null);
-    for (const [other, binary] of Object.entries(plan.against)) if (subject.isKiseki) await add(subject, binary, other);
-  }
+  // The servers of the peers spend much of their start waiting, so all start at once.
+  const contenders = await allEnded(
+    subjects.flatMap((subject) => [
+      ...(subject.isKiseki || plan.hasPeers ? [start(subject, KISEKI, null)] : []),
+      ...(subject.isKiseki ? Object.entries(plan.against).map(([other, binary]) => start(subject, binary, other)) : []),
+    ]),
+  );
   await scenario.prepare?.(roundOf(contenders, 0));
   for (let number = 0; number < (plan.rounds ?? scenario.rounds); number++) await scenario.round(roundOf(contenders, number));
   return results;

@@ -1,23 +1,22 @@
 /** What the benchmarks are made of. A table has scenarios, and a scenario measures its rows on several subjects. */
 import type { DelayRelay } from "#test/support/node/delay-relay.ts";
 import type { S3Meter } from "#test/support/stores/s3-meter.ts";
+import type { Caller } from "./user.ts";
 
 /** How a job uses its files: each once from start to end, all of each in any order, parts of some MiB, or small parts. */
 export type Access = "sequential" | "whole" | "ranges" | "random";
 
 export interface MountOptions {
-  /** Puts kiseki's L2 on the disk, for a row that reads it. Otherwise L2 is on tmpfs, which stands in for the disk of a separate compute node. */
+  /** Puts the client's cache on the disk, for a row that reads it. Otherwise it is on tmpfs, which stands in for the disk of a separate compute node. */
   readonly cacheOnDisk?: boolean;
   /** A snapshot of the present state, where the filesystem can mount one. Nothing is written after that. */
   readonly snapshot?: boolean;
   /** kiseki's node restarts too, with an empty chunk cache. */
   readonly coldServer?: boolean;
-  /** An ordinary user mounts kiseki, which uses only the features of Linux 6.8, as on Ubuntu 24.04. It needs `cacheOnDisk`. */
-  readonly asUser?: boolean;
   /** The next job's access, for a peer that must be tuned for each job. */
   readonly access?: Access;
-  /** The options that kiseki's manual recommends for the next job. */
-  readonly tuning?: readonly string[];
+  /** Root raises the read-ahead of a user's mount of kiseki, as Slurm's Prolog does. */
+  readonly hasPrologReadAhead?: boolean;
 }
 
 /** A `kiseki run` whose command has started, and waits. cleanUp() ends it. */
@@ -42,7 +41,7 @@ export interface Jobs {
 }
 
 /** A running filesystem. cleanUp() ends it. */
-export interface Filesystem {
+export interface Filesystem extends Caller {
   readonly path: string;
   /** The relay between the server and all its clients. Absent: they connect directly. */
   readonly relay?: DelayRelay;
@@ -73,7 +72,7 @@ export interface Subject {
 export interface Row {
   readonly name: string;
   readonly unit: string;
-  /** The row repeats the job of another row with other options. The means leave it out, so that each job counts once. */
+  /** The row repeats the job of another row with other settings. The means leave it out, so that each job counts once. */
   readonly isRepeat?: boolean;
 }
 

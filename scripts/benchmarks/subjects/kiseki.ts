@@ -1,13 +1,15 @@
 /** kiseki with a single node, mounted in the background as users do. */
-import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
+import { copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { mountAt } from "#common/process/system/mountinfo.ts";
 import { requireAddress } from "#common/protocol/address.ts";
 import { until } from "#test/support/deadline.ts";
 import { freePort } from "#test/support/free-port.ts";
 import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
 import { DelayRelay } from "#test/support/node/delay-relay.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
-import { AS_USER, STEP_TIMEOUT_MS, shell, USER_ID } from "../harness/workload.ts";
+import { AS_USER, giveToUser, readable } from "../harness/user.ts";
+import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, memoryDirectory, startDaemon } from "./daemon.ts";
 import { kisekiJobs } from "./kiseki-jobs.ts";
 import { startS3 } from "./s3.ts";
@@ -16,6 +18,8 @@ import { behindSlowLink } from "./slow-link.ts";
 const SNAPSHOT = "bench";
 /** About the time to the first byte of a cloud's object store. */
 export const STORE_LATENCY_MS = 20;
+/** The value that contrib/slurm/prolog.sh sets. */
+const PROLOG_READ_AHEAD_KIB = 1_024;
 
 interface Setup {
   readonly serve?: readonly string[];
@@ -26,6 +30,12 @@ interface Setup {
   readonly syncs?: boolean;
   /** Whether the mounts have a grant, as those of jobs do, instead of the tenant's own credentials. */
   readonly hasGrant?: boolean;
+  /** Whether the ordinary user mounts and runs the applications, instead of root. */
+  readonly asUser?: boolean;
+  /** The default of this option of remount(). */
+  readonly hasPrologReadAhead?: boolean;
+  /** The mounts use only the features of this version of Linux. */
+  readonly kernel?: string;
   /** Whether its jobs have cache_shared. */
   readonly keepsPools?: boolean;
   readonly hasRelay?: boolean;
@@ -73,11 +83,11 @@ async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   return relay === null ? filesystem : { ...filesystem, relay };
 }
 
-/** Gives `home` to the ordinary user, with copies of the binary and the credentials. Returns the arguments of env(1) that run that binary. */
+/** Gives `home` to the ordinary user, with a copy of the credentials. Returns the words that run the binary as that user. */
 async function installForUser(binary: string, credentials: string, home: string): Promise<string[]> {
-  await shell(`cp -f "$1" "$3/kiseki"; cp "$2" "$3/t.json"; chown -R ${USER_ID}:${USER_ID} "$3"`, binary, credentials, home);
-  const variables = [`HOME=${home}`, `XDG_RUNTIME_DIR=${home}`, `KISEKI_CREDENTIALS=${home}/t.json`, "KISEKI_DEBUG_KERNEL=6.8"];
-  return [...variables, ...AS_USER, "env", `--chdir=${home}`, join(home, "kiseki")];
+  const copy = join(giveToUser(home), "credentials.json");
+  copyFileSync(credentials, copy);
+  return [...AS_USER, `HOME=${home}`, `XDG_RUNTIME_DIR=${home}`, `KISEKI_CREDENTIALS=${giveToUser(copy)}`, await readable(binary)];
 }
 
 async function mountKiseki(binary: string, connection: Connection, setup: Setup, restartCold: () => Promise<void>): Promise<Filesystem> {
@@ -85,10 +95,16 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
   const memory = memoryDirectory();
   const path = join(home, "mnt");
   const forNode = [`KISEKI_DATA_ADDR=${connection.addr}`, `KISEKI_CREDENTIALS=${connection.credentials}`];
-  let command = [binary];
-  const kiseki = (...words: string[]): Promise<string> =>
-    runOk("env", [...forNode, ...connection.inNetwork, ...command, ...words], { timeoutMs: STEP_TIMEOUT_MS });
+  const { asUser = false, kernel } = setup;
+  const command = [
+    ...forNode,
+    ...(kernel === undefined ? [] : [`KISEKI_DEBUG_KERNEL=${kernel}`]),
+    ...connection.inNetwork,
+    ...(asUser ? await installForUser(binary, connection.credentials, home) : [binary]),
+  ];
+  const kiseki = (...words: string[]): Promise<string> => runOk("env", [...command, ...words], { timeoutMs: STEP_TIMEOUT_MS });
   mkdirSync(path);
+  if (asUser) for (const directory of [path, memory]) giveToUser(directory);
 
   let cacheDir = "";
   let hasSnapshot = false;
@@ -96,22 +112,21 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
     cacheOnDisk = false,
     snapshot = false,
     coldServer = false,
-    asUser = false,
-    tuning = [],
+    hasPrologReadAhead = setup.hasPrologReadAhead ?? false,
   }: MountOptions = {}): Promise<void> => {
-    if (snapshot && !hasSnapshot)
-      await runOk(binary, ["snapshot", "create", path, SNAPSHOT, "--credentials", connection.tenantCredentials], {
-        timeoutMs: STEP_TIMEOUT_MS,
-      });
-    hasSnapshot ||= snapshot;
     if (isMounted(path)) await kiseki("umount", path);
+    if (snapshot && !hasSnapshot) {
+      const asTenant = ["--data-addr", connection.addr, "--credentials", connection.tenantCredentials];
+      await runOk(binary, ["snapshot", "create", "kiseki://default", SNAPSHOT, ...asTenant], { timeoutMs: STEP_TIMEOUT_MS });
+    }
+    hasSnapshot ||= snapshot;
     if (coldServer) await restartCold();
-    command = asUser ? await installForUser(binary, connection.credentials, home) : [binary];
     // After the node's start, so that the mount ends before it.
     detachAtEnd(path, () => kiseki("umount", path));
     cacheDir = join(cacheOnDisk ? home : memory, "cache");
-    const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...tuning, ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
+    const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
     await kiseki("mount", path, "--log-file", join(home, "mount.log"), "-o", options.join());
+    if (hasPrologReadAhead) writeFileSync(`/sys/class/bdi/${mountAt(path)?.device}/read_ahead_kb`, String(PROLOG_READ_AHEAD_KIB));
   };
   const stage = async (name: string): Promise<void> => void (await kiseki("stage", "--dataset", `/${name}`, "--cache-dir", cacheDir));
   const pid = async (): Promise<number> => Number(/"pid":\s*(\d+)/.exec(await kiseki("cache", "stats", "--json", path))?.[1]);
@@ -125,7 +140,7 @@ async function mountKiseki(binary: string, connection: Connection, setup: Setup,
     options: [`snapshot=${SNAPSHOT}`, ...(setup.mount ?? [])],
     keepsPools: setup.keepsPools === true,
   });
-  return { path, remount, another, stage, pid, jobs, ...(setup.syncs === true ? { importTree } : {}) };
+  return { path, asUser, remount, another, stage, pid, jobs, ...(setup.syncs === true ? { importTree } : {}) };
 }
 
 export function kisekiSubject(name: string, setup: Setup = {}): Subject {
@@ -144,3 +159,5 @@ export function kisekiOnS3(name: string, delayMs: number, setup: Setup = {}): Su
 }
 
 export const KISEKI_DEFAULT = kisekiSubject("kiseki");
+/** The mount that a job gets from `kiseki run`. */
+export const KISEKI_JOB = kisekiSubject("kiseki", { hasGrant: true, asUser: true });

@@ -1,7 +1,9 @@
 /** `rclone mount` of a bucket. No setting is best for all jobs, so each kind of access has its own. */
 import { rmSync } from "node:fs";
+import { join } from "node:path";
 import type { Access, Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { currentRclone } from "../harness/tools.ts";
+import { giveToUser, readable } from "../harness/user.ts";
 import { memoryDirectory } from "./daemon.ts";
 import { mountPeer } from "./peers.ts";
 import { startS3 } from "./s3.ts";
@@ -20,19 +22,20 @@ const FLAGS: Readonly<Record<Access, string>> = {
 
 export function rcloneOnS3(delayMs: number): Subject {
   const start = async (): Promise<Filesystem> => {
-    const [rclone, { s3, caFile }, cache] = [await currentRclone(), await startS3(delayMs), memoryDirectory()];
+    const [rclone, { s3, caFile }, memory] = [await readable(await currentRclone()), await startS3(delayMs), giveToUser(memoryDirectory())];
+    const cache = join(memory, "cache");
     const env = {
-      RCLONE_CA_CERT: caFile,
+      RCLONE_CA_CERT: await readable(caFile),
       RCLONE_S3_ENDPOINT: s3.endpoint,
       RCLONE_S3_ACCESS_KEY_ID: s3.environment.AWS_ACCESS_KEY_ID,
       RCLONE_S3_SECRET_ACCESS_KEY: s3.environment.AWS_SECRET_ACCESS_KEY,
       AWS_EC2_METADATA_DISABLED: "true",
     };
-    const command = ({ access = "sequential" }: MountOptions): string[] => {
+    const command = (path: string, { access = "sequential" }: MountOptions): string[] => {
       rmSync(cache, { recursive: true, force: true });
-      return [rclone, "mount", ...`${ALWAYS} ${FLAGS[access]}`.split(/\s+/), "--cache-dir", cache, `:s3:${s3.bucket}/bench`];
+      return [rclone, "mount", ...`${ALWAYS} ${FLAGS[access]}`.split(/\s+/), "--cache-dir", cache, `:s3:${s3.bucket}/bench`, path];
     };
-    return { ...(await mountPeer(command, env)), store: s3.meter };
+    return { ...(await mountPeer(command, { asUser: true }, env)), store: s3.meter };
   };
   return { name: "rclone", isKiseki: false, start };
 }

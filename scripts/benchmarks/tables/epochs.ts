@@ -25,7 +25,8 @@ export const PICTURES: Sample = { name: "110k", files: 3_000, fileBytes: 110_000
 const PARTS = 10;
 
 export function datasetOf({ filesystem, scaled }: Contender, { name, files, fileBytes }: Sample): Dataset {
-  return { path: join(filesystem.path, name), seed: 0, files: scaled(files), fileBytes, filesPerDirectory: FILES_PER_DIRECTORY };
+  const { path, asUser } = filesystem;
+  return { path: join(path, name), asUser, seed: 0, files: scaled(files), fileBytes, filesPerDirectory: FILES_PER_DIRECTORY };
 }
 
 export function createSample(round: Round, sample: Sample): Promise<void> {

@@ -9,7 +9,7 @@ const LARGE_MIB = 512;
 export const LARGE_BYTES = LARGE_MIB * MIB;
 
 function largeFileOf({ filesystem, scaled }: Contender): LargeFile {
-  return { path: join(filesystem.path, "large"), seed: 0, bytes: scaled(LARGE_MIB) * MIB };
+  return { path: join(filesystem.path, "large"), asUser: filesystem.asUser, seed: 0, bytes: scaled(LARGE_MIB) * MIB };
 }
 
 export function createLargeFile(round: Round): Promise<void> {

@@ -5,9 +5,12 @@ import { type Contender, clientsOf, type Filesystem, rowsOf, type Scenario, type
 import { archiveOf } from "../harness/source-tree.ts";
 import { onShared, shell } from "../harness/workload.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
-import { DISTANT_CEPH_FUSE } from "../subjects/peers.ts";
+import { cephFuse } from "../subjects/peers.ts";
+import { seaweedFs } from "../subjects/seaweedfs.ts";
 import { createSample, FEW_TEXTS, wholeEpoch } from "./epochs.ts";
 
+const KISEKI = kisekiSubject("kiseki", { hasGrant: true, hasSlowLink: true });
+const CEPH_FUSE = cephFuse({ hasSlowLink: true });
 const ROUNDS = 6;
 /** A directory of this repository with about 600 files, which is several times as many as write-behind may defer beyond a turn. */
 const SOURCE_TREE = "src/node";
@@ -36,6 +39,7 @@ const mountsOf = new Map<Filesystem, Filesystem[]>();
 
 const sharedOutput: Scenario = {
   rows: rowsOf("files/s", "1ms-shared-output"),
+  subjects: [KISEKI, CEPH_FUSE, seaweedFs({ hasSlowLink: true, isShared: true })],
   rounds: ROUNDS,
   prepare: (round) =>
     round.together(async ({ filesystem }) => {
@@ -64,6 +68,6 @@ const epoch: Scenario = {
 
 export const LATENCY: Table = {
   name: "latency",
-  subjects: [kisekiSubject("kiseki", { hasGrant: true, hasSlowLink: true }), DISTANT_CEPH_FUSE],
+  subjects: [KISEKI, CEPH_FUSE, seaweedFs({ hasSlowLink: true })],
   scenarios: [tree, sharedOutput, epoch],
 };

@@ -149,7 +149,7 @@ JOBS: dict[str, Callable[[int], Used]] = {
     "files-1.5m": lambda _: use(path.read_bytes() for path in sorted((directory / "clips").iterdir())),
     "samples-pread": lambda rank: use(samples(rank, False)),
     "samples-mmap": lambda rank: use(samples(rank, True)),
-    "samples-mmap-128k": lambda rank: use(samples(rank, True)),
+    "samples-mmap-prolog": lambda rank: use(samples(rank, True)),
     "parquet-columns": columns,
     "arrow-open": open_arrow,
     # A header before each tensor, as torch.save writes them.

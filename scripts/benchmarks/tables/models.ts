@@ -1,11 +1,12 @@
 /** A language model's jobs on a distant object store, where round trips set the speed. model_jobs.py has the jobs. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
-import { runOk, tempDirectory } from "#test/support/harness.ts";
+import { tempDirectory } from "#test/support/harness.ts";
 import { settle } from "../harness/machine.ts";
 import { type Access, type Contender, type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { modelPython } from "../harness/tools.ts";
-import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
+import { giveToUser, readable } from "../harness/user.ts";
+import { runAs, shellAs } from "../harness/workload.ts";
 import { kisekiOnS3, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
 import { rcloneOnS3 } from "../subjects/rclone.ts";
 
@@ -23,8 +24,8 @@ interface Job {
   readonly isSparse?: boolean;
   /** It counts bytes that it never touches, so a further row has the bytes that the kernel has read for each byte used. */
   readonly isLazy?: boolean;
-  /** It repeats another job, with these options for kiseki. */
-  readonly tuning?: readonly string[];
+  /** It repeats another job, with the read-ahead that Slurm's Prolog gives kiseki. */
+  readonly hasPrologReadAhead?: boolean;
 }
 
 interface Outcome {
@@ -44,7 +45,7 @@ const READS: readonly Job[] = [
   { name: "files-1.5m", ranks: 1, access: "sequential" },
   { name: "samples-pread", ranks: RANKS, access: "random", isSparse: true },
   { name: "samples-mmap", ranks: RANKS, access: "random", isSparse: true },
-  { name: "samples-mmap-128k", ranks: RANKS, access: "random", isSparse: true, tuning: ["max_readahead=128K"] },
+  { name: "samples-mmap-prolog", ranks: RANKS, access: "random", isSparse: true, hasPrologReadAhead: true },
   { name: "parquet-columns", ranks: 1, access: "ranges", isSparse: true },
   { name: "arrow-open", ranks: 1, access: "whole", isSparse: true, isLazy: true },
 ];
@@ -53,14 +54,14 @@ const WRITES: readonly Job[] = [
   { name: "save-direct", ranks: 1, access: "sequential" },
 ];
 
-function rowsOfJob({ name, isSparse = false, isLazy = false, tuning }: Job): Row[] {
+function rowsOfJob({ name, isSparse = false, isLazy = false, hasPrologReadAhead = false }: Job): Row[] {
   const counts = [...(isSparse ? [`${name}-fetched`] : []), ...(isLazy ? [`${name}-delivered`] : [])];
-  return [{ name, unit: "MiB/s", isRepeat: tuning !== undefined }, ...rowsOf("bytes/byte", ...counts)];
+  return [{ name, unit: "MiB/s", isRepeat: hasPrologReadAhead }, ...rowsOf("bytes/byte", ...counts)];
 }
 
 async function python(script: string, directory: string, { scaled }: Contender, ...words: string[]): Promise<string> {
-  const args = [join(import.meta.dir, script), directory, `${scaled(100)}`, ...words];
-  return await runOk(await modelPython(), args, { timeoutMs: STEP_TIMEOUT_MS });
+  const args = [await readable(join(import.meta.dir, script)), directory, `${scaled(100)}`, ...words];
+  return await runAs({ asUser: true }, [await modelPython(), ...args]);
 }
 
 async function runJob({ name, ranks }: Job, directory: string, contender: Contender): Promise<Outcome> {
@@ -71,7 +72,7 @@ async function runJob({ name, ranks }: Job, directory: string, contender: Conten
 async function measure(job: Job, round: Round, check: (outcome: Outcome, storeBytes: number) => string | null): Promise<void> {
   await round.inTurn(async (contender) => {
     // The remount is part of the turn, so that every job finds a mount and a node of the same age, whatever its place in the order.
-    await contender.filesystem.remount({ access: job.access, tuning: job.tuning ?? [], coldServer: true });
+    await contender.filesystem.remount({ access: job.access, hasPrologReadAhead: job.hasPrologReadAhead ?? false, coldServer: true });
     await settle();
     const { path, store } = contender.filesystem;
     if (store === undefined) throw new Error(`${path}: this filesystem has no object store`);
@@ -96,14 +97,14 @@ const reads: Scenario = {
   rows: READS.flatMap(rowsOfJob),
   rounds: ROUNDS,
   async prepare(round) {
-    const original = tempDirectory("models-");
+    const original = giveToUser(tempDirectory("models-"));
     checksums.clear();
     await round.inTurn(async (contender) => {
       if (checksums.size === 0) {
         await python("model_data.py", original, contender);
         for (const job of READS) checksums.set(job, (await runJob(job, original, contender)).checksum);
       }
-      await shell('cp -r "$1"/* "$2"', original, contender.filesystem.path);
+      await shellAs(contender.filesystem, 'cp -r "$1"/* "$2"', original, contender.filesystem.path);
     });
   },
   async round(round) {
@@ -122,6 +123,6 @@ const writes: Scenario = {
 
 export const MODELS: Table = {
   name: "models",
-  subjects: [kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true, hasGrant: true }), rcloneOnS3(STORE_LATENCY_MS)],
+  subjects: [kisekiOnS3("kiseki", STORE_LATENCY_MS, { hasChunkCache: true, hasGrant: true, asUser: true }), rcloneOnS3(STORE_LATENCY_MS)],
   scenarios: [reads, writes],
 };

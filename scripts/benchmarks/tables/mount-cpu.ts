@@ -4,7 +4,7 @@ import { maxOf } from "#common/arrays.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { peakMemoryMib } from "../harness/machine.ts";
 import { type Contender, type Row, rowsOf, type Scenario, type Subject, type Table, wholeTurns } from "../harness/scenario.ts";
-import { AS_USER, type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
+import { type Dataset, onDataset, onFile, runAs, shell } from "../harness/workload.ts";
 import { cpuMicroseconds, mainThreadMicroseconds, microsecondsByThread } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 
@@ -12,6 +12,8 @@ const withWorkers = (count: number): Subject => kisekiSubject(`${count} workers`
 const MEASURED = withWorkers(4);
 /** The default from 9 CPUs on. */
 const LARGE_DEFAULT = withWorkers(8);
+/** Linux 6.8 is that of Ubuntu 24.04. */
+const LARGE_DEFAULT_OF_USER = kisekiSubject(LARGE_DEFAULT.name, { mount: ["transfer_workers=8"], asUser: true, kernel: "6.8" });
 const PROCESSES = 16;
 const ROUNDS = 3;
 /** A text sample, a picture of ImageNet, and one of MLPerf Storage's RetinaNet. The pictures exceed L1. */
@@ -45,7 +47,14 @@ async function measure({ filesystem, record }: Contender, name: string, count: n
 
 function datasetOf({ filesystem, scaled }: Contender, sample: Sample, seed = 0): Dataset {
   const files = scaled(SAMPLES[sample].files);
-  return { ...SAMPLES[sample], path: join(filesystem.path, sample), seed, files, filesPerDirectory: Math.ceil(files / PROCESSES) };
+  return {
+    ...SAMPLES[sample],
+    path: join(filesystem.path, sample),
+    asUser: filesystem.asUser,
+    seed,
+    files,
+    filesPerDirectory: Math.ceil(files / PROCESSES),
+  };
 }
 
 function epochs(sample: Sample): Scenario {
@@ -81,17 +90,17 @@ function userEpochs(sample: Sample): Scenario {
   return {
     ...epochs(sample),
     rows: rowsFor("us/file", `user-${sample}-cold`, `user-${sample}-staged`),
-    subjects: [LARGE_DEFAULT],
+    subjects: [LARGE_DEFAULT_OF_USER],
     ...wholeTurns(ROUNDS, async (contender) => {
       const { filesystem } = contender;
       const { path, files, filesPerDirectory, fileBytes } = datasetOf(contender, sample);
       const words = ["/usr/bin/python3", "-I", "-c", PYTHON_EPOCH, path, ...[files, filesPerDirectory, fileBytes].map(String)];
       for (const state of ["cold", "staged"]) {
-        await filesystem.remount({ snapshot: true, cacheOnDisk: true, asUser: true });
+        await filesystem.remount({ snapshot: true, cacheOnDisk: true });
         if (state === "staged") await filesystem.stage?.(sample);
-        await measure(contender, `user-${sample}-${state}`, files, () => shell('"$@"', ...AS_USER, ...words));
+        await measure(contender, `user-${sample}-${state}`, files, () => runAs(filesystem, words));
       }
-      // The turn ends with a flush by root, which may not open a user's mount.
+      // The pool leaves the disk before the next turn.
       await filesystem.remount({ snapshot: true });
     }),
   };

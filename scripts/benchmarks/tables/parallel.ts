@@ -4,8 +4,10 @@ import { MIB } from "#common/protocol/limits.ts";
 import { type Contender, clientsOf, type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onShared, type SharedOperation, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
-import { CEPH_FUSE } from "../subjects/peers.ts";
+import { cephFuse } from "../subjects/peers.ts";
+import { seaweedFs } from "../subjects/seaweedfs.ts";
 
+const SEAWEEDFS = seaweedFs({ isShared: true });
 const RANKS = 4;
 /** The sizes that IO500 prescribes. Neither is a multiple of a page. */
 const RECORD_BYTES = 47_008;
@@ -36,7 +38,9 @@ const workloadOf = (operation: SharedOperation): Workload => (operation.startsWi
 function onMounts(count: number): Scenario {
   const rowOf = (operation: SharedOperation): string => `${operation}-${count}`;
   const clients = new Map<Filesystem, Filesystem[]>();
-  const time = async ({ filesystem, number, scaled, record }: Contender, operation: SharedOperation): Promise<void> => {
+  const time = async ({ subject, filesystem, number, scaled, record }: Contender, operation: SharedOperation): Promise<void> => {
+    // When several of SeaweedFS's mounts write one file, fsync(2) can hang.
+    if (subject === SEAWEEDFS.name && count > 1 && workloadOf(operation) === FILE) return;
     const { target, itemBytes, itemsPerRank, unitsPerItem } = workloadOf(operation);
     const paths = (clients.get(filesystem) ?? []).flatMap(({ path }) =>
       new Array<string>(RANKS / count).fill(join(path, `round${number}`, target)),
@@ -64,4 +68,8 @@ function onMounts(count: number): Scenario {
   };
 }
 
-export const PARALLEL: Table = { name: "parallel", subjects: [KISEKI_DEFAULT, CEPH_FUSE], scenarios: [onMounts(1), onMounts(RANKS)] };
+export const PARALLEL: Table = {
+  name: "parallel",
+  subjects: [KISEKI_DEFAULT, cephFuse(), SEAWEEDFS],
+  scenarios: [onMounts(1), onMounts(RANKS)],
+};

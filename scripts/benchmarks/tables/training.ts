@@ -1,15 +1,14 @@
 /** What a training job meets: epochs, its imports, and a model's weights. */
 import { existsSync } from "node:fs";
-import { runOk } from "#test/support/harness.ts";
 import { coldMounts, peakMemoryMib } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
-import { secondsOf, shell } from "../harness/workload.ts";
-import { kisekiSubject } from "../subjects/kiseki.ts";
-import { CEPH_FUSE, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { runAs, secondsOf, shellAs } from "../harness/workload.ts";
+import { KISEKI_JOB } from "../subjects/kiseki.ts";
+import { cephFuse, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { seaweedFs } from "../subjects/seaweedfs.ts";
 import { createSample, datasetOf, FEW_TEXTS, inParts, PICTURES, type Sample, TEXTS, wholeEpoch } from "./epochs.ts";
 import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
-const KISEKI_JOB = kisekiSubject("kiseki", { hasGrant: true });
 /** A warm epoch is short, so it can repeat in each round. */
 const WARM_EPOCHS = 2;
 
@@ -71,15 +70,15 @@ const imports: Scenario = {
   rows: rowsOf("imports/s", "import-numpy-cold"),
   rounds: 8,
   async prepare(round) {
-    const installed = (await runOk("python3", ["-c", "import numpy; print(numpy.__path__[0])"])).trim();
+    const installed = (await runAs({ asUser: true }, ["python3", "-c", "import numpy; print(numpy.__path__[0])"])).trim();
     // A wheel keeps its shared libraries next to the package.
     const directories = [installed, `${installed}.libs`].filter((path) => existsSync(path));
-    await round.together(({ filesystem }) => shell('cp -aL -t "$@"', filesystem.path, ...directories));
+    await round.together(({ filesystem }) => shellAs(filesystem, 'cp -aL -t "$@"', filesystem.path, ...directories));
   },
   async round(round) {
     await coldMounts(round);
     await round.inTurn(async ({ filesystem, record }) =>
-      record("import-numpy-cold", 1 / Number(await runOk("python3", ["-c", IMPORT_NUMPY, filesystem.path]))),
+      record("import-numpy-cold", 1 / Number(await runAs(filesystem, ["python3", "-c", IMPORT_NUMPY, filesystem.path]))),
     );
   },
 };
@@ -96,7 +95,7 @@ const model: Scenario = {
 
 export const TRAINING: Table = {
   name: "training",
-  subjects: [KISEKI_JOB, LOCAL_DISK, CEPH_FUSE, PASSTHROUGH],
+  subjects: [KISEKI_JOB, LOCAL_DISK, cephFuse({ asUser: true }), seaweedFs({ asUser: true }), PASSTHROUGH],
   scenarios: [
     stagedEpoch(TEXTS, 4),
     stagedEpoch(PICTURES, 6),

@@ -4,9 +4,10 @@ import { MIB } from "#common/protocol/limits.ts";
 import { coldMounts, emptyPageCache } from "../harness/machine.ts";
 import { type Contender, type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { archiveOf } from "../harness/source-tree.ts";
-import { type Dataset, type LargeFile, onDataset, onFile, shell } from "../harness/workload.ts";
-import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
-import { CEPH_FUSE, GOCRYPTFS, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { type Dataset, type LargeFile, onDataset, onFile, shellAs } from "../harness/workload.ts";
+import { KISEKI_JOB } from "../subjects/kiseki.ts";
+import { cephFuse, GOCRYPTFS, LOCAL_DISK, PASSTHROUGH } from "../subjects/peers.ts";
+import { seaweedFs } from "../subjects/seaweedfs.ts";
 import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
 
 const PAGE_BYTES = 4_096;
@@ -29,7 +30,7 @@ const APPEND_BYTES = 512;
 const APPENDS = { "fsync-append": 100, "append-nosync": 3_000 };
 
 function fileOf({ filesystem, scaled }: Contender, name: string, mib: number, seed: number): LargeFile {
-  return { path: join(filesystem.path, name), seed, bytes: scaled(mib) * MIB };
+  return { path: join(filesystem.path, name), asUser: filesystem.asUser, seed, bytes: scaled(mib) * MIB };
 }
 
 async function timeFile({ record }: Contender, row: string, operation: "write" | "stream" | "mmap", file: LargeFile): Promise<void> {
@@ -56,7 +57,7 @@ const writes: Scenario = {
     await coldMounts(round);
     await round.together(async (contender) => {
       for (const file of [streamOf(contender), rewrittenOf(contender, 2)]) await onFile("stream", file);
-      await shell('rm "$@"', streamOf(contender).path, rewrittenOf(contender, 2).path);
+      await shellAs(contender.filesystem, 'rm "$@"', streamOf(contender).path, rewrittenOf(contender, 2).path);
     });
   },
 };
@@ -116,7 +117,7 @@ const randomReads: Scenario = {
 };
 
 function smallOf({ filesystem, scaled }: Contender, seed: number): Dataset {
-  return { ...SMALL, files: scaled(SMALL.files), seed, path: join(filesystem.path, String(seed)) };
+  return { ...SMALL, files: scaled(SMALL.files), seed, path: join(filesystem.path, String(seed)), asUser: filesystem.asUser };
 }
 
 async function timeSmall(
@@ -152,7 +153,7 @@ const smallChanges: Scenario = {
     });
     for (const operation of ["rename", "unlink"] as const)
       await round.inTurn((contender) => timeSmall(contender, operation, operation, seed));
-    await round.together((contender) => shell('rmdir "$1"/*', smallOf(contender, seed).path));
+    await round.together((contender) => shellAs(contender.filesystem, 'rmdir "$1"/*', smallOf(contender, seed).path));
   },
 };
 
@@ -185,15 +186,16 @@ const sourceTree: Scenario = {
   async round(round) {
     const { archive, files } = await archiveOf(SOURCE_TREE);
     const onTree = ({ filesystem }: Contender, script: string): Promise<number> =>
-      shell(script, join(filesystem.path, String(round.number)), archive);
+      shellAs(filesystem, script, join(filesystem.path, String(round.number)), archive);
     const time = async (row: string, script: string): Promise<void> => {
-      await shell(LOAD_PROGRAMS);
+      await shellAs({ asUser: true }, LOAD_PROGRAMS);
       await round.inTurn(async (contender) => contender.record(row, files / (await onTree(contender, script))));
     };
     await time("untar", 'mkdir "$1"; tar -xf "$2" -C "$1"');
     await coldMounts(round);
     await time("tar-back-cold", 'tar -cf - -C "$1" . | wc -c');
-    await round.together((contender) => onTree(contender, 'tar --compare -f "$2" -C "$1"'));
+    await shellAs({ asUser: true }, 'mkdir "$1.original"; tar -xf "$1" -C "$1.original"', archive);
+    await round.together((contender) => onTree(contender, 'diff -r "$2.original" "$1"'));
     await time("git", `${GIT}; git init -q; git add -Af; git commit -qm tree; ${IS_CLEAN}`);
     await coldMounts(round);
     await time("git-status-cold", `${GIT}; ${IS_CLEAN}`);
@@ -208,7 +210,12 @@ const appends: Scenario = {
     for (const [row, count] of Object.entries(APPENDS))
       await round.inTurn(async ({ filesystem, number, scaled, record }) => {
         const calls = scaled(count);
-        const file = { path: join(filesystem.path, `${row}-${number}`), seed: number, bytes: calls * APPEND_BYTES };
+        const file = {
+          path: join(filesystem.path, `${row}-${number}`),
+          asUser: filesystem.asUser,
+          seed: number,
+          bytes: calls * APPEND_BYTES,
+        };
         record(row, calls / (await onFile(row === "fsync-append" ? "synced-append" : "append", file, calls)));
         await onFile("stream", file);
       });
@@ -217,6 +224,6 @@ const appends: Scenario = {
 
 export const WORKLOADS: Table = {
   name: "workloads",
-  subjects: [KISEKI_DEFAULT, LOCAL_DISK, CEPH_FUSE, GOCRYPTFS, PASSTHROUGH],
+  subjects: [KISEKI_JOB, LOCAL_DISK, cephFuse({ asUser: true }), seaweedFs({ asUser: true }), GOCRYPTFS, PASSTHROUGH],
   scenarios: [writes, coldFile, cachedFile, randomReads, smallCreates, smallChanges, smallReads, sourceTree, appends],
 };
