@@ -105,8 +105,8 @@ ask_issuer() {
   timeout "${KISEKI_SLURM_GRANT_TIMEOUT:-60}" bash -c "${KISEKI_SLURM_GRANT_COMMAND:-false} $1 $SLURM_JOB_ID" 8>&- 9>&- </dev/null
 }
 
-# kiseki_as USER CACHE_DIR ARGUMENT...: runs kiseki as this user, with the settings above. USER is a name or a uid.
-kiseki_as() {
+# run_as USER CACHE_DIR COMMAND...: runs a command as this user, with the settings above. USER is a name or a uid.
+run_as() {
   local user=$1 cache=$2 home name
   shift 2
   home=$(getent passwd "$user" | cut -d: -f6)
@@ -123,8 +123,11 @@ kiseki_as() {
   local become=()
   [ "$(id -u "$user")" -eq "$(id -u)" ] || become=(setpriv "--reuid=$user" "--regid=$(id -g "$user")" --init-groups)
   # Descriptor 9 is the Prolog's lock, which a daemon must not keep.
-  (cd / && exec "${become[@]}" env -i "${settings[@]}" "$KISEKI" "$@") 9>&- </dev/null
+  (cd / && exec "${become[@]}" env -i "${settings[@]}" "$@") 9>&- </dev/null
 }
+
+# kiseki_as USER CACHE_DIR ARGUMENT...: runs kiseki with run_as.
+kiseki_as() { run_as "$1" "$2" "$KISEKI" "${@:3}"; }
 
 # kiseki_shared ARGUMENT...: runs kiseki as root on the kept pools. It prints only the errors, and hides the pools' secret ids in them.
 kiseki_shared() { kiseki_as root "$SHARED" "$@" --cache-shared "$SHARED" 2>&1 >/dev/null | sed -E 's/[0-9a-f]{32}/POOL/g'; }

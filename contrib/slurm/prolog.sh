@@ -20,6 +20,10 @@ JOB_LOG=$JOB_FOLDER.log
 MANIFEST_STEP_BYTES=$((8 * 1024 * 1024))
 # The directories of a new pool take up to this much, which kiseki's error does not count.
 POOL_LAYOUT_BYTES=$((2 * 1024 * 1024))
+# The default of max_readahead, which is the size of the largest FUSE request.
+READ_AHEAD_KIB=1024
+# Reading a configuration file takes longer only if the user has replaced it, as with a pipe.
+CONFIG_READ_SECONDS=5
 
 # is_starting JOB_ID: whether that job's Prolog is running.
 is_starting() { [ -e "$STATE/job-$1.lock" ] && ! flock --nonblock --shared 8 8<"$STATE/job-$1.lock"; }
@@ -302,6 +306,23 @@ stage() {
   done
 }
 
+# has_max_readahead: whether the site or the user has set that option. Root does not open the user's configuration file.
+has_max_readahead() {
+  [[ -n ${KISEKI_MAX_READAHEAD:-} || ${KISEKI_SLURM_MOUNT_OPTIONS:-} = *max_readahead=* ]] ||
+    run_as "$SLURM_JOB_USER" "$JOB_FOLDER" timeout $CONFIG_READ_SECONDS \
+      sh -c 'exec grep -qs "^[^#]*max[-_]readahead" /etc/kiseki/config.toml ~/.config/kiseki/config.toml'
+}
+
+# raise_read_ahead MOUNTPOINT: gives a user's mount the default read-ahead of root's. Only root can exceed 128 KiB.
+raise_read_ahead() {
+  local device
+  ! has_max_readahead || return 0
+  # The number comes from the kernel's table, so root never enters the user's mount.
+  device=$(findmnt --nocanonicalize --types fuse.kiseki --mountpoint "$1" --first-only --noheadings --raw --output MAJ:MIN) &&
+    { echo $READ_AHEAD_KIB >"/sys/class/bdi/$device/read_ahead_kb"; } 2>/dev/null && return
+  say "$1 keeps the kernel's default read-ahead: it is no longer mounted, or /sys is read-only"
+}
+
 mount_for_job() {
   if [ "${KISEKI_SLURM_MOUNT:-request}" = never ]; then
     echo "kiseki: this site has turned kiseki-mount off; use kiseki run in the job" >>"$ERRORS"
@@ -314,13 +335,15 @@ mount_for_job() {
   [ -d "$JOB_FOLDER" ] || create_folder || return 1
   mkdir_for_user "$JOB_FOLDER.mnt" "$JOB_FOLDER.run" || return 1
   as_user mount "$JOB_FOLDER.mnt" --log-file "$JOB_LOG" ${pool:+"--cache-pool-id=$pool"} ${links:+"--cache-shared=$links"} \
-    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
+    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"} || return
+  raise_read_ahead "$JOB_FOLDER.mnt"
 }
 
 mount_results() {
   mkdir_for_user "$JOB_FOLDER.results" || return 1
   as_user mount-results "$JOB_FOLDER.results" --log-file "$JOB_LOG" ${results_namespace:+"--results-namespace=$results_namespace"} \
-    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"}
+    ${KISEKI_SLURM_MOUNT_OPTIONS:+-o "$KISEKI_SLURM_MOUNT_OPTIONS"} || return
+  raise_read_ahead "$JOB_FOLDER.results"
 }
 
 if [ -n "$mistyped" ]; then

@@ -34,7 +34,10 @@ case $1 in
     read -r pid _ </proc/self/stat
     echo "$pid" >"$DIRECTORY/pid"
     mount -t proc proc "$root/proc"
-    mount -t sysfs -o ro sysfs "$root/sys"
+    mount -t sysfs sysfs "$root/sys"
+    # Only the read-ahead of mounts, which the Prolog sets, stays writable.
+    mount --bind "$root/sys/devices/virtual/bdi" "$root/sys/devices/virtual/bdi"
+    mount -o remount,bind,ro "$root/sys"
     mount -t tmpfs -o mode=755 tmpfs "$root/sys/fs/cgroup"
     mkdir "$root/sys/fs/cgroup/freezer"
     mount -t cgroup -o freezer cgroup "$root/sys/fs/cgroup/freezer"

@@ -221,6 +221,19 @@ test("[STAGE-9] a job that names a snapshot stages and mounts it", async () => {
   expect(await slurm.result(submitted)).toMatchObject({ state: "COMPLETED", output: "default\nold" });
 });
 
+test("the Prolog's mounts get root's read-ahead, unless the site or the user has set max_readahead", async () => {
+  const show = "for path in $KISEKI_MOUNTPOINT $KISEKI_RESULTS; do cat /sys/class/bdi/$(mountpoint -d $path)/read_ahead_kb; done";
+  const readAheadKib = async (): Promise<string> =>
+    (await slurm.result(await slurm.submit(`sbatch --comment kiseki-results --wrap '${show}'`))).output;
+  expect(await readAheadKib()).toBe("1024\n1024");
+
+  await slurm.ok(`echo 'max_readahead = "64K"' > ~jobuser/.config/kiseki/config.toml`);
+  expect(await readAheadKib().finally(() => slurm.ok("rm ~jobuser/.config/kiseki/config.toml"))).toBe("64\n64");
+
+  await configure("KISEKI_SLURM_MOUNT_OPTIONS=max_readahead=128K");
+  expect(await readAheadKib()).toBe("128\n128");
+});
+
 test("a job whose mount the Prolog cannot create fails, and is told why", async () => {
   await configure("KISEKI_SLURM_MOUNT_OPTIONS=cache_mode=none");
   const { state, output } = await slurm.result(await slurm.submit(SUBMIT_MOUNTED));
