@@ -120,7 +120,8 @@ test("[SNAP-15] each side's --keep counts only its own snapshots, and the admini
   const ns = "series";
   await command(own, ns, "create night-1 --keep 2");
   for (const name of ["night-2", "night-7", "night-8"]) await createSnapshot(member, ns, name);
-  await command(own, ns, "create night-2 --keep 2");
+  const warning = expect.stringMatching(/^kiseki: warning: a member's snapshot night-2 is now called grant-[0-9a-f]{12}-night-2;/);
+  expect(await kiseki(argumentsOf(own, ns, "create night-2 --keep 2"))).toMatchObject({ status: 0, stderr: warning });
   const displaced = expect.stringMatching(/^grant-[0-9a-f]{12}-night-2 alice$/);
   expect(await listed(ns)).toEqual(["night-1", displaced, "night-7 alice", "night-8 alice", "night-2"]);
   await command(alice.file, ns, "create night-9 --keep 2");
