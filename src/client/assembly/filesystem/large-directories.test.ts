@@ -1,5 +1,6 @@
 /** Passes through a large directory whose inodes were evicted, and through many snapshots: their requests, and what a second mount changes meanwhile. */
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { LIST_PAGE_ENTRIES } from "#client/fs/inodes/directory-cache.ts";
 import { InodeTable } from "#client/fs/inodes/inode-table.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { TestNode } from "#node/testing/node.ts";
@@ -73,6 +74,23 @@ test.each([
 ])("lookups in %s take one request for 50 files", async (_order, compare) => {
   for (const { name, ino } of (await listAndEvict()).sort(compare)) expect((await mount.fs.lookup(large, name))?.ino).toBe(ino);
   expect(mount.requests.length).toBeLessThan(FILES / 50);
+});
+
+test.each([
+  ["in turn", 1],
+  ["at once", 30],
+])("30 readers of only the first entries, %s, cost at most two listings and a page", async (_when, readers) => {
+  const readFirst = async (): Promise<void> => {
+    const handle = await mount.fs.opendir(large);
+    let count = 0;
+    await mount.fs.readdir(large, handle, 0, false, () => ++count <= 25);
+    mount.fs.releasedir(handle);
+    expect(count).toBe(26);
+  };
+  await listAndEvict();
+  await mount.fs.wipe();
+  for (let done = 0; done < 30; done += readers) await Promise.all(Array.from({ length: readers }, readFirst));
+  expect(mount.requests.filter((op) => op === "list").length).toBeWithin(1, 2 * Math.ceil(FILES / LIST_PAGE_ENTRIES) + 2);
 });
 
 test("a sorted pass still takes one request for 50 files after eviction has gone through the whole cache", async () => {

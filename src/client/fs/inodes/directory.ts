@@ -53,6 +53,8 @@ export class Directory {
   additions: Set<Name>[] | null = null;
   /** Whether such a readdir would list the directory next, and no lookup has done that for it yet. */
   isListingDue = false;
+  /** The entries that such readdirs have fetched under the present lease. */
+  firstPageEntries = 0;
   /** The node recalls the entries before it responds to another mount's change. */
   isLeased = false;
   /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
@@ -270,6 +272,7 @@ export class Directory {
     this.isLeased = false;
     this.lastOwnChange = null;
     this.missCount = 0;
+    this.firstPageEntries = 0;
     this.resets++;
     this.readOpenCount = 0;
     this.changes++;
