@@ -28,6 +28,20 @@ test.each([
   expect(failure.stack).toBeUndefined();
 });
 
+test("failed cleanups do not hide the error that came before them", () => {
+  const cause = new CommandError(4, "no");
+  const failing = { [Symbol.dispose]: () => readFileSync("/nonexistent/file") };
+  let caught: unknown;
+  try {
+    using _outer = failing;
+    using _inner = failing;
+    throw cause;
+  } catch (error) {
+    caught = error;
+  }
+  expect(failureOf(caught)).toEqual(failureOf(cause));
+});
+
 test("every refusal of a node has a status", () => {
   for (const code of NODE_ERRORS) expect(failureOf(new NodeError(code)).exitStatus).toBeGreaterThan(0);
 });

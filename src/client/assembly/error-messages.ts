@@ -109,6 +109,8 @@ function systemFailure(error: NodeJS.ErrnoException): Failure {
 /** Describes any error for the user. An empty message means that it was already reported. */
 export function failureOf(error: unknown): Failure {
   if (!(error instanceof Error)) return { exitStatus: ExitStatus.failure, message: `internal error: ${String(error)}` };
+  // A `using` cleanup has failed after an earlier error, which is the cause.
+  if (error instanceof SuppressedError) return failureOf(error.suppressed);
   const limits = RELAYED_ERRORS.includes(error.name) ? null : limitsBehind(error.message);
   if (limits !== null) return { exitStatus: ExitStatus.failure, message: `${error.message}: ${limits}` };
   switch (error.name) {
