@@ -6,6 +6,7 @@ import { freePort } from "#test/support/free-port.ts";
 import { onCleanUp, run, tempDirectory } from "#test/support/harness.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { seaweedBinary } from "../harness/tools.ts";
+import { shell } from "../harness/workload.ts";
 import { memoryDirectory, startDaemon } from "./daemon.ts";
 import { mountPeer, type NetworkSetup, openToUser } from "./peers.ts";
 import { behindSlowLink } from "./slow-link.ts";
@@ -37,7 +38,7 @@ async function startServers(weed: string): Promise<{ filerAddress: string; ports
   const all = [filer, await portsOf("master"), await portsOf("volume")];
   const paths = [`-dir=${home}`, `-filer.localSocket=${join(home, "filer.sock")}`];
   const server = startDaemon([weed, "-logtostderr", "server", ...SERVER_OPTIONS, ...paths, ...all.flatMap(({ options }) => options)]);
-  // The first upload creates the volumes, and concurrent ones fail meanwhile.
+  // An upload succeeds once all three servers are ready.
   const upload = ["--silent", "--fail", "--noproxy", "*", "--form", "file=@-", `http://127.0.0.1:${filer.http}/first`];
   await until(async () => server.isRunning() && (await run("curl", upload, { stdin: "first" })).status === 0, "SeaweedFS to store a file");
   return { filerAddress: `127.0.0.1:${filer.http}.${filer.grpc}`, ports: all.flatMap(({ http, grpc }) => [http, grpc]) };
@@ -68,7 +69,10 @@ export function seaweedFs({ asUser = false, hasSlowLink = false, isShared = fals
       };
       return { ...(await mountPeer(command)), another: mountClient };
     };
-    return asUser ? openToUser(await mountClient()) : await mountClient();
+    const filesystem = await mountClient();
+    // If the first uploads of a new filer's mounts are concurrent, they fail. An upload over HTTP does not prevent that.
+    await shell('echo first > "$1"; sync "$1"; rm "$1"', join(filesystem.path, "first-of-mount"));
+    return asUser ? openToUser(filesystem) : filesystem;
   };
   return { name: "SeaweedFS", isKiseki: false, start };
 }
