@@ -1,8 +1,8 @@
-/** One mount of all namespaces, as on a login node, that walks every project. */
+/** Many projects of one tenant: a mount that walks them all, as on a login node, and the list of their usage. */
 import { afterAll, expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { createProjects, fill, jobRequests, leaseCount, prepareJob, walk } from "./projects.ts";
 
 const TIMEOUT_MS = 1_800_000;
@@ -47,6 +47,29 @@ test.each([10, 100])(
     for (const name of projects) await walk(join(login.path, name));
     console.log(`${count} projects: ${peakMib(login)} MiB with a full L1`);
     expect(peakMib(login)).toBeLessThan(MEMORY_MIB + ATTRIBUTES_MIB);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "[QUOTA-6] namespace list -l knows the trash of 4,096 namespaces after a start",
+  async () => {
+    await using node = await TestNode.start();
+    const projects = Array.from({ length: 4_095 }, (_, i) => `p${i}`);
+    await createProjects(node, projects);
+    // The node keeps the databases of this many namespaces open.
+    for (const names of projects.values().chunks(256)) {
+      const writer = await TestMount.mount(node, { namespace: names.join() });
+      for (const name of names) writeFileSync(join(writer.path, name, "file"), name);
+      await writer.unmount();
+    }
+    await node.restart();
+
+    const began = performance.now();
+    const connection = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
+    const lines = await runOk(KISEKI, ["namespace", "list", "-l", "--json", ...connection], { timeoutMs: TIMEOUT_MS });
+    console.log(`${Math.round(performance.now() - began)} ms for the list`);
+    expect(Bun.JSONL.parse(lines).filter(({ trash }) => trash.bytes === 0)).toHaveLength(projects.length + 1);
   },
   TIMEOUT_MS,
 );

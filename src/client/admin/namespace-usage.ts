@@ -17,6 +17,8 @@ import { VERSION } from "#common/version.ts";
 
 /** The time for counting the trash of all namespaces together. */
 const TRASH_TIMEOUT_MS = 10_000;
+/** Each namespace adds this part of that time, because the node must open it: 50 ms, a few times what a slow machine takes. */
+const NAMESPACE_PART = 1 / 200;
 /** Namespaces whose trash is counted concurrently, so that a few large ones do not use up the time of the others. */
 const COUNTED_AT_ONCE = 16;
 
@@ -54,7 +56,7 @@ export async function namespaceUsage(options: ToolClientOptions, trashTimeoutMs 
       const bytes = isOver ? null : await countTrash(client, ns);
       if (bytes !== null) trashBytes.set(ns, bytes);
     });
-    await withTimeout(counting, trashTimeoutMs);
+    await withTimeout(counting, trashTimeoutMs * (1 + unread.length * NAMESPACE_PART));
     isOver = true;
     return listed
       .sort((a, b) => (a.name < b.name ? -1 : 1))
