@@ -29,15 +29,13 @@ export async function publish(result: Measured): Promise<void> {
 
   const { version, commit } = await versionOf(KISEKI);
   const summary = result.peers.length > 0 ? [summaryOf(speedsOf(result))] : [];
-  const origin = `Measured on ${new Date().toISOString().slice(0, 10)}, with kiseki ${version} (commit ${commit}).`;
-  rewrite(PAGE, {
-    run: `It ran on ${await describeMachine()}.`,
-    [result.name]: [tableOf(result), ...summary, origin].join("\n\n"),
-  });
+  const date = new Date().toISOString().slice(0, 10);
+  const origin = `Measured on ${date} with kiseki ${version} (commit ${commit}), on ${await describeMachine()}.`;
+  rewrite(PAGE, { [result.name]: [tableOf(result), ...summary, origin].join("\n\n") });
 
   if (result.name !== TRAINING.name && result.name !== WORKLOADS.name) return;
   const [training, general] = [tables[TRAINING.name], tables[WORKLOADS.name]];
   if (training === undefined || general === undefined) return console.log("the chart and README.md need both training and workloads");
   writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf([general, training]));
-  rewrite("README.md", { headline: headlineOf(training, general) });
+  rewrite("README.md", { headline: `${headlineOf(training, general)}\n\nAn ordinary user has mounted kiseki, as in a job.` });
 }
