@@ -4,7 +4,7 @@ import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onDataset } from "../harness/workload.ts";
 import { KISEKI_JOB, kisekiSubject } from "../subjects/kiseki.ts";
 import { createSample, datasetOf, FEW_TEXTS, PICTURES, READERS, wholeEpoch } from "./epochs.ts";
-import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
+import { coldReads } from "./large-file.ts";
 
 /** Each of the three subjects gets every place twice. */
 const ROUNDS = 6;
@@ -30,18 +30,6 @@ const epochs: Scenario = {
   },
 };
 
-const largeFile: Scenario = {
-  rows: rowsOf("MiB/s", ...Object.keys(READS)),
-  rounds: ROUNDS,
-  prepare: createLargeFile,
-  async round(round) {
-    for (const [row, operation] of Object.entries(READS)) {
-      await coldMounts(round);
-      await round.inTurn((contender) => readLargeFile(contender, row, operation), LARGE_BYTES);
-    }
-  },
-};
-
 export const MOUNTERS: Table = {
   name: "mounters",
   subjects: [
@@ -50,5 +38,5 @@ export const MOUNTERS: Table = {
     kisekiSubject("Prolog", { hasGrant: true, asUser: true, hasPrologReadAhead: true }),
   ],
   hasOnlyRatios: true,
-  scenarios: [epochs, largeFile],
+  scenarios: [epochs, coldReads(ROUNDS, READS)],
 };

@@ -1,11 +1,10 @@
 /** One stream over kiseki's other paths: without TLS, and to an object store. */
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
-import { coldMounts } from "../harness/machine.ts";
 import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile, shell } from "../harness/workload.ts";
 import { kisekiOnS3, kisekiSubject, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
-import { createLargeFile, LARGE_BYTES, readLargeFile } from "./large-file.ts";
+import { coldReads } from "./large-file.ts";
 
 const WRITE_MIB = 128;
 const ROUNDS = 6;
@@ -26,18 +25,6 @@ const writes: Scenario = {
   },
 };
 
-const reads: Scenario = {
-  rows: rowsOf("MiB/s", ...Object.keys(READS)),
-  rounds: ROUNDS,
-  prepare: createLargeFile,
-  async round(round) {
-    for (const [row, operation] of Object.entries(READS)) {
-      await coldMounts(round);
-      await round.inTurn((contender) => readLargeFile(contender, row, operation), LARGE_BYTES);
-    }
-  },
-};
-
 export const STREAMS: Table = {
   name: "streams",
   subjects: [
@@ -47,5 +34,5 @@ export const STREAMS: Table = {
     kisekiOnS3("distant S3", STORE_LATENCY_MS),
   ],
   hasOnlyRatios: true,
-  scenarios: [writes, reads],
+  scenarios: [writes, coldReads(ROUNDS, READS)],
 };
