@@ -76,21 +76,47 @@ test.each([
   expect(mount.requests.length).toBeLessThan(FILES / 50);
 });
 
+async function firstNames(directory: number, count = 25): Promise<string[]> {
+  const [handle, names] = [await mount.fs.opendir(directory), []];
+  await mount.fs.readdir(directory, handle, 0, false, (name) => names.length < count + 2 && names.push(name) > 0);
+  mount.fs.releasedir(handle);
+  return names.slice(2);
+}
+
+const listRequests = (): number => mount.requests.filter((op) => op === "list").length;
+
 test.each([
   ["in turn", 1],
   ["at once", 30],
-])("30 readers of only the first entries, %s, cost at most two listings and a page", async (_when, readers) => {
-  const readFirst = async (): Promise<void> => {
-    const handle = await mount.fs.opendir(large);
-    let count = 0;
-    await mount.fs.readdir(large, handle, 0, false, () => ++count <= 25);
-    mount.fs.releasedir(handle);
-    expect(count).toBe(26);
-  };
-  await listAndEvict();
+])("30 readers of only the first entries, %s, fetch one page", async (_when, readers) => {
+  const expected = (await listAndEvict()).slice(0, 25).map(({ name }) => name);
   await mount.fs.wipe();
-  for (let done = 0; done < 30; done += readers) await Promise.all(Array.from({ length: readers }, readFirst));
-  expect(mount.requests.filter((op) => op === "list").length).toBeWithin(1, 2 * Math.ceil(FILES / LIST_PAGE_ENTRIES) + 2);
+  for (let done = 0; done < 30; done += readers)
+    for (const names of await Promise.all(Array.from({ length: readers }, () => firstNames(large)))) expect(names).toEqual(expected);
+  expect(listRequests()).toBe(1);
+});
+
+test("a queue's worker meets each entry in order, and fetches each page once", async () => {
+  const queue = await createLarge("queue");
+  const expected = (await listAndEvict(queue)).slice(0, LIST_PAGE_ENTRIES / 2).map(({ name }) => name);
+  await mount.fs.wipe();
+  const taken = [];
+  while (taken.length < expected.length) {
+    taken.push((await firstNames(queue, LIST_PAGE_ENTRIES - 100))[0]);
+    await mount.fs.unlink(caller(), queue, taken.at(-1));
+  }
+  expect([taken, listRequests()]).toEqual([expected, 2]);
+}, 60_000);
+
+test.each(["this", "another"])("the first entries show a name that %s mount has removed or added", async (which) => {
+  const { fs } = which === "this" ? mount : other;
+  await mount.fs.wipe();
+  const [first, ...rest] = await firstNames(large);
+  await fs.unlink(caller(), large, first);
+  expect(await firstNames(large, rest.length)).toEqual(rest);
+  await fs.mknod(caller(), large, first, FileType.REGULAR | 0o644, 0);
+  expect(await firstNames(large)).toEqual([first, ...rest]);
+  await fs.syncAll();
 });
 
 test("a sorted pass still takes one request for 50 files after eviction has gone through the whole cache", async () => {

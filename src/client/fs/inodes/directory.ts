@@ -3,6 +3,7 @@
 import type { FileId } from "#client/crypto/file-id.ts";
 import type { Counters } from "#common/protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
+import type { ListedEntry } from "../shard/staged-tree.ts";
 import { DirectoryContention } from "./directory-contention.ts";
 
 /** An entry; `number` 0: the name is known to be absent. */
@@ -12,6 +13,18 @@ export interface DirectoryEntry {
   readonly type: number;
   readonly version: number;
   readonly cookie: number;
+}
+
+/** Entries from one cookie to another, in order. */
+export interface Page {
+  items: ListedEntry[];
+  /** The page has every entry with a cookie above this one, up to its last item's. */
+  after: number;
+  /** There are entries beyond the last item. */
+  more: boolean;
+  /** Directory.changes when the page was read, and whether a lease covers it. */
+  changes: number;
+  isLeased: boolean;
 }
 
 /** Negative entries per directory. At the limit all are evicted. */
@@ -53,8 +66,10 @@ export class Directory {
   additions: Set<Name>[] | null = null;
   /** Whether such a readdir would list the directory next, and no lookup has done that for it yet. */
   isListingDue = false;
-  /** The entries that such readdirs have fetched under the present lease. */
-  firstPageEntries = 0;
+  /** The running fetch of a first page, which other readdirs wait for. */
+  firstPage: Promise<Page> | null = null;
+  /** Every entry with a cookie of up to this is cached. */
+  knownUpTo = 0;
   /** The node recalls the entries before it responds to another mount's change. */
   isLeased = false;
   /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
@@ -195,6 +210,7 @@ export class Directory {
     const before = this.#entries.get(name);
     this.changes++;
     this.#isComplete = false;
+    this.knownUpTo = 0;
     if (before === undefined) return;
     if (before.number === 0) this.#absentCount--;
     this.#entries.delete(name);
@@ -272,7 +288,7 @@ export class Directory {
     this.isLeased = false;
     this.lastOwnChange = null;
     this.missCount = 0;
-    this.firstPageEntries = 0;
+    this.knownUpTo = 0;
     this.resets++;
     this.readOpenCount = 0;
     this.changes++;
