@@ -24,8 +24,10 @@ export function markNumber(mark: Uint8Array): number {
  */
 export function journalMark(sql: Pick<Statements, "getMeta" | "setMeta">, given?: Uint8Array): Uint8Array {
   const stored = sql.getMeta.get(MARK_NAME)?.value ?? 0;
-  const mark = stored === 0 ? (given ?? newMark()) : newMark(stored);
+  // A replica creates a database before the first delta, and may have been down while its namespace was deleted and created again.
+  const isUnused = given !== undefined && (sql.getMeta.get("lastSeq")?.value ?? 0) === 0;
+  const mark = stored === 0 || isUnused ? (given ?? newMark()) : newMark(stored);
   if (given !== undefined && Buffer.compare(mark, given) !== 0) throw new NodeError("damaged", "the database belongs to another namespace");
-  if (stored === 0) sql.setMeta.run(MARK_NAME, markNumber(mark));
+  if (stored !== markNumber(mark)) sql.setMeta.run(MARK_NAME, markNumber(mark));
   return mark;
 }
