@@ -1,5 +1,7 @@
 /** Implements `kiseki gc`. */
+
 import { resolve } from "node:path";
+import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { GcReport } from "#common/protocol/messages.ts";
@@ -44,7 +46,7 @@ export async function gcCommand(options: GcOptions): Promise<void> {
 
 function failed(error: unknown): never {
   if (!(error instanceof Error)) throw error;
-  throw new CommandError(ExitStatus.failure, error.message, { cause: error });
+  throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
 }
 
 function print(tenant: string, report: GcReport, { json, dryRun }: GcOptions): void {

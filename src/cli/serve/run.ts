@@ -60,7 +60,7 @@ function startFailure(error: unknown, { listen, dataDir }: Pick<ServeOptions, "l
     return new CommandError(ExitStatus.failure, `${listen}: no such host; give an address of this machine as --listen`);
   }
   if (code === "EACCES" && error.message.includes("listen")) return new CommandError(ExitStatus.failure, `${listen}: permission denied`);
-  return failureOf(error).stack === undefined ? error : new CommandError(ExitStatus.failure, error.message, { cause: error });
+  return failureOf(error).stack === undefined ? error : new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
 }
 
 function print(line: string): void {

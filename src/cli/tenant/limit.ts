@@ -5,6 +5,7 @@ import { join, resolve } from "node:path";
 import { limitNamespace } from "#client/admin/namespace-limits.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
+import { messageOf } from "#common/message-of.ts";
 import { issueForTenant } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus, usageError } from "#common/process/failure.ts";
 import { COUNTED, type Counted } from "#common/protocol/messages/space.ts";
@@ -75,7 +76,7 @@ async function changeHere(directory: DataDirectory, name: string, change: Limits
     if (!isChange(change)) return readLimits(directory.limits)[name] ?? {};
     return await changeSettings(directory, setLimits, { ...change, tenant: name, ns });
   } catch (error) {
-    throw new CommandError(ExitStatus.failure, (error as Error).message, { cause: error });
+    throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
   }
 }
 
