@@ -175,6 +175,8 @@ export class BusyDay {
     const unsharedBytes = rewrite !== undefined && rewrite[0] < compaction[1] && compaction[0] < rewrite[1] ? SHARED_BYTES : 0;
     const maxBytes = site.users.reduce((sum, { storedBytes }) => sum + storedBytes, RECORDS_BYTES + unsharedBytes);
     await eventually(() => this.#compact());
+    // Garbage waits for the next metadata backup, unless its tenant needs the space (SPACE-16).
+    if (site.limit !== "disk") await site.limitTenant(maxBytes);
     await eventually(async () => {
       const usedBytes = await site.usedBytes();
       if (usedBytes > maxBytes) throw new Error(`${usedBytes} bytes are used, and at most ${maxBytes} should be`);

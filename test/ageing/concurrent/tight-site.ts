@@ -82,6 +82,10 @@ export class TightSite {
     }
   }
 
+  async limitTenant(bytes: number): Promise<void> {
+    await this.#limit("--bytes", String(bytes));
+  }
+
   async usedBytes(): Promise<number> {
     return JSON.parse(await this.#limit("--json")).used.bytes;
   }
