@@ -2,6 +2,8 @@
 import { afterEach, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, tempDirectory } from "../support/harness.ts";
@@ -24,29 +26,45 @@ test("a replica creates the databases of empty namespaces ahead of a failover", 
   expect((await client.call("namespaceList", {})).response.names).toEqual(["default", ...NAMES]);
 });
 
-test.each(["empty", "written"])(
-  "a replica that was down while a namespace (%s) was deleted and created again takes over without the owner",
-  async (state) => {
-    const cluster = await TestCluster.start({ names: ["a", "b"], init: ["--lease", "5s"] });
-    const connection = ["--data-addr", cluster.addr, "--credentials", await cluster.credentials("t")];
-    const kiseki = (...words) => runOk(KISEKI, [...words, ...connection]);
-    const source = tempDirectory("source-");
-    const store = (text) => writeFileSync(join(source, text), text) ?? kiseki("sync", `${source}/`, "kiseki://project/");
-    // The tenant's first key needs both nodes.
-    await kiseki("sync", `${source}/`, "kiseki://default/");
-    await kiseki("namespace", "create", "project");
-    await cluster.pinTenants();
-    const [ownerName, replicaName] = (await cluster.owner()) === "a" ? ["a", "b"] : ["b", "a"];
-    const [owner, replica] = [cluster.node(ownerName), cluster.node(replicaName)];
-    if (state === "written") await store("former");
-    await until(() => existsSync(join(replica.dataDir, "tenants/t/namespaces/project/shard.db")), "the replica's database");
-    await replica.stop();
-    await kiseki("namespace", "delete", "project", "--force");
-    await kiseki("namespace", "create", "project");
-    await store("later");
-    await owner.kill();
-    await replica.restart();
-    await until(async () => (await cluster.owner()) === replicaName, "the failover");
-    expect(await kiseki("cat", "kiseki://project/later")).toBe("later");
-  },
-);
+async function startWithProject(...options) {
+  const cluster = await TestCluster.start({ names: ["a", "b"], init: ["--lease", "5s"] });
+  const connection = ["--data-addr", cluster.addr, "--credentials", await cluster.credentials("t")];
+  const kiseki = (...words) => runOk(KISEKI, [...words, ...connection]);
+  const source = tempDirectory("source-");
+  writeFileSync(join(source, "file"), "content");
+  const store = (namespace) => kiseki("sync", `${source}/`, `kiseki://${namespace}/`);
+  // The tenant's first key needs both nodes.
+  await store("default");
+  await cluster.pinTenants();
+  await kiseki("namespace", "create", "project", ...options);
+  const [ownerName, replicaName] = (await cluster.owner()) === "a" ? ["a", "b"] : ["b", "a"];
+  const [owner, replica] = [cluster.node(ownerName), cluster.node(replicaName)];
+  const file = readClusterFile(cluster.file);
+  const etcd = etcdOf(file);
+  const isListed = async () => (await etcd.get(prefixOf(file) + Key.has(replicaName, "t", "project"))) !== null;
+  const hasCopy = () => existsSync(join(replica.dataDir, "tenants/t/namespaces/project/shard.db"));
+  await until(async () => hasCopy() && (await isListed()), "the replica's copy").finally(() => etcd.close());
+  await replica.stop();
+  await kiseki("namespace", "delete", "project", "--force", "--keep", "0");
+  return { cluster, kiseki, store, owner, replica, replicaName, hasCopy };
+}
+
+test("a replica deletes its copy of an empty namespace that was deleted while it was down", async () => {
+  const { replica, hasCopy } = await startWithProject();
+  expect(hasCopy()).toBe(true);
+  await replica.restart();
+  await until(() => !hasCopy(), "the copy's deletion");
+});
+
+test.each([
+  ["an empty", []],
+  ["a written", ["--mode", "755"]],
+])("a replica that was down while %s namespace was deleted and created again takes over without the owner", async (_state, options) => {
+  const { cluster, kiseki, store, owner, replica, replicaName } = await startWithProject(...options);
+  await kiseki("namespace", "create", "project");
+  await store("project");
+  await owner.kill();
+  await replica.restart();
+  await until(async () => (await cluster.owner()) === replicaName, "the failover");
+  expect(await kiseki("cat", "kiseki://project/file")).toBe("content");
+});
