@@ -1,8 +1,9 @@
 /** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
 import { expect, test } from "bun:test";
-import { OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
+import { Kernel, OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
 import { declareFault } from "../support/harness.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
+import { requestsDuring } from "../support/mount/request-counts.ts";
 import { isMounted, TestMount } from "../support/mount/test-mount.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 import { KISEKI, tempDirectory } from "../support/resources.ts";
@@ -45,4 +46,15 @@ test("umount --force kills a frozen mount process without a pidfd", async () => 
   mount.freeze();
   expect(await run(KISEKI, ["umount", "--force", mount.path], { env })).toMatchObject({ status: 0 });
   expect([isMounted(mount.path), await mountProcessEnded(mount.path, 30_000)]).toEqual([false, true]);
+});
+
+test.each([
+  ["6.18", 1],
+  ["7.0", 20],
+])("[SHARE-2] a mount lets Linux %s cache an absent name only if it can expire it", async (version, lookups) => {
+  await using mount = await TestMount.mount(lab.node, { env: { KISEKI_DEBUG_KERNEL: version } });
+  const look = () => lab.python(mount.path, "for _ in range(20): assert not os.path.exists('absent')");
+  const { lookup } = await requestsDuring(mount.path, look);
+  // The kernel that runs this test may itself lack the feature.
+  expect(lookup).toBe(new Kernel().has("absenceExpiry") ? lookups : 20);
 });

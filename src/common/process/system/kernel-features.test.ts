@@ -62,8 +62,13 @@ test.each([
   expect(new Kernel(null, version, "", build).has("noOpen")).toBe(expected);
 });
 
-test("exactly the features that the oldest kernel lacks have a fallback", () => {
-  const withFallback = Object.values(KERNEL_FEATURES).filter(({ fallback }) => fallback !== null);
+test("only Linux 6.19 to 7.1 cannot expire an absent name", () => {
+  const versions = ["4.18.0", "6.18.40", "6.19.0", "7.0.0-14-generic", "7.1.2", "7.2.0", "7.10.1"];
+  expect(versions.filter((version) => !new Kernel(null, version, "").has("absenceExpiry"))).toEqual(versions.slice(2, 5));
+});
+
+test("exactly the features that the oldest kernel lacks, or that a later one has broken, have a fallback", () => {
+  const withFallback = Object.values(KERNEL_FEATURES).filter(({ fallback, brokenIn }) => fallback !== null && brokenIn === undefined);
   expect(new Kernel(null, OLDEST_KERNEL, "").missing).toEqual(withFallback);
 });
 
