@@ -23,6 +23,14 @@ test("exactly the names cached from a directory are invalidated, once each", asy
   expect(names.given(2, "b", null)).toBe(true);
 });
 
+test("a kernel that looks for a name before it locks the directory caches no absent name, and is notified twice", async () => {
+  const { names, ended } = recording();
+  names.reachesAbsentNames = false;
+  expect([names.given(1, "absent", null), names.given(1, "a", 7)]).toEqual([false, true]);
+  await names.end(1);
+  expect(ended).toEqual(["1/a", "1/a"]);
+});
+
 test("with a zero timeout no name is cached", () => {
   expect(recording(0).names.given(1, "a", null)).toBe(false);
 });

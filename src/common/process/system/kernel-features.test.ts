@@ -62,8 +62,8 @@ test.each([
   expect(new Kernel(null, version, "", build).has("noOpen")).toBe(expected);
 });
 
-test("only Linux 6.19 to 7.1 cannot expire an absent name", () => {
-  const versions = ["4.18.0", "6.18.40", "6.19.0", "7.0.0-14-generic", "7.1.2", "7.2.0", "7.10.1"];
+test("only Linux 6.19 to 7.1.3 cannot expire an absent name", () => {
+  const versions = ["4.18.0", "6.18.40", "6.19.0", "7.0.0-14-generic", "7.1.3", "7.1.4", "7.2.0", "7.10.1"];
   expect(versions.filter((version) => !new Kernel(null, version, "").has("absenceExpiry"))).toEqual(versions.slice(2, 5));
 });
 
