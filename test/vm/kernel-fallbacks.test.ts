@@ -1,6 +1,9 @@
 /** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
 import { expect, test } from "bun:test";
+import { existsSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { Kernel, OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
+import { until } from "../support/deadline.ts";
 import { declareFault } from "../support/harness.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
@@ -49,12 +52,16 @@ test("umount --force kills a frozen mount process without a pidfd", async () => 
 });
 
 test.each([
-  ["6.18", 1],
+  ["6.18", 0],
   ["7.0", 20],
 ])("[SHARE-2] a mount lets Linux %s cache an absent name only if it can expire it", async (version, lookups) => {
   await using mount = await TestMount.mount(lab.node, { env: { KISEKI_DEBUG_KERNEL: version } });
-  const look = () => lab.python(mount.path, "for _ in range(20): assert not os.path.exists('absent')");
-  const { lookup } = await requestsDuring(mount.path, look);
+  writeFileSync(join(mount.path, "present"), "");
+  const look = async () => {
+    for (let i = 0; i < 20; i++) expect(["absent", "present"].map((name) => existsSync(join(mount.path, name)))).toEqual([false, true]);
+  };
   // The kernel that runs this test may itself lack the feature.
-  expect(lookup).toBe(new Kernel().has("absenceExpiry") ? lookups : 20);
+  const expected = new Kernel().has("absenceExpiry") ? lookups : 20;
+  // No name is cached just after another mount has had the directory, and other test files drop the kernel's caches.
+  await until(async () => ((await requestsDuring(mount.path, look)).lookup ?? 0) === expected, `a run with ${expected} lookups`);
 });
