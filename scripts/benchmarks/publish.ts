@@ -1,10 +1,11 @@
 /** Writes figures into the manual, one table at a time. */
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { KISEKI } from "#test/support/harness.ts";
 import { chartOf } from "./harness/chart.ts";
 import { headlineOf } from "./harness/headline.ts";
 import { describeMachine } from "./harness/machine.ts";
+import { publishedTable } from "./harness/published.ts";
 import { summaryOf, tableOf, withSections } from "./harness/report.ts";
 import { type Measured, speedsOf } from "./harness/results.ts";
 import { versionOf } from "./harness/version.ts";
@@ -13,8 +14,6 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 const PAGE = "docs/reference/BENCHMARKS.md";
-/** The last published results of each table, for the figures that combine several tables. */
-const KEPT = join(REPO, "dist/bench-published.json");
 
 function rewrite(name: string, sections: Readonly<Record<string, string>>): void {
   const path = join(REPO, name);
@@ -23,19 +22,14 @@ function rewrite(name: string, sections: Readonly<Record<string, string>>): void
 }
 
 export async function publish(result: Measured): Promise<void> {
-  const tables: Record<string, Measured> = existsSync(KEPT) ? JSON.parse(readFileSync(KEPT, "utf8")) : {};
-  tables[result.name] = result;
-  writeFileSync(KEPT, JSON.stringify(tables));
-
   const { version, commit } = await versionOf(KISEKI);
   const summary = result.peers.length > 0 ? [summaryOf(speedsOf(result))] : [];
   const date = new Date().toISOString().slice(0, 10);
   const origin = `Measured on ${date} with kiseki ${version} (commit ${commit}), on ${await describeMachine()}.`;
   rewrite(PAGE, { [result.name]: [tableOf(result), ...summary, origin].join("\n\n") });
 
-  if (result.name !== TRAINING.name && result.name !== WORKLOADS.name) return;
-  const [training, general] = [tables[TRAINING.name], tables[WORKLOADS.name]];
-  if (training === undefined || general === undefined) return console.log("the chart and README.md need both training and workloads");
+  const page = readFileSync(join(REPO, PAGE), "utf8");
+  const [training, general] = [publishedTable(page, TRAINING.name), publishedTable(page, WORKLOADS.name)];
   writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf([general, training]));
-  rewrite("README.md", { headline: `${headlineOf(training, general)}\n\nAn ordinary user has mounted kiseki, as in a job.` });
+  rewrite("README.md", { headline: headlineOf(training, general) });
 }

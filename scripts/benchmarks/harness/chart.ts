@@ -1,5 +1,5 @@
 /** A dot plot in SVG: each subject's speed in each row, as a ratio to the local disk, on a logarithmic axis. */
-import { type Measured, pairedRatio } from "./results.ts";
+import type { Published } from "./published.ts";
 
 /** The chart's measures, in pixels. */
 const LAYOUT = { width: 820, left: 190, right: 20, top: 62, bottom: 44, rowHeight: 19, legendEntry: 120 };
@@ -13,13 +13,15 @@ const MARKS = [
 ];
 
 /** The tables have the same base and the same first peer, which is the local disk. The first table has all other peers. */
-export function chartOf(tables: readonly Measured[]): string {
+export function chartOf(tables: readonly Published[]): string {
   const [base = "", ...peers] = tables[0]?.peers ?? [];
   const subjects = [tables[0]?.base ?? "", ...peers];
   const rows = tables
-    .flatMap((table) => table.rows)
-    .filter(({ values }) => base in values)
-    .map(({ name, values }) => ({ name, ratios: subjects.map((subject) => pairedRatio(values[subject], values[base]).median) }));
+    .flatMap((table) => [...table.rows])
+    .flatMap(([name, toPeers]) => {
+      const toDisk = toPeers.get(base);
+      return toDisk === undefined ? [] : [{ name, ratios: [toDisk, ...peers.map((peer) => toDisk / (toPeers.get(peer) ?? Number.NaN))] }];
+    });
   const logs = rows.flatMap(({ ratios }) => ratios.filter(Number.isFinite).map(Math.log10));
   const [low, high] = [Math.floor(Math.min(...logs, -1)), Math.max(...logs, 0) + 0.1];
   const { width, left, right, top, bottom, rowHeight, legendEntry } = LAYOUT;

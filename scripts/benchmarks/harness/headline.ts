@@ -1,6 +1,6 @@
 /** The README's table: kiseki's speed as a ratio to each other filesystem's. */
-import { markdownTable, ratio, standingOf } from "./report.ts";
-import { type Measured, pairedRatio } from "./results.ts";
+import type { Published } from "./published.ts";
+import { markdownTable, ratio } from "./report.ts";
 
 /** The README's words for each peer of BENCHMARKS.md. */
 const PEERS = {
@@ -19,20 +19,20 @@ export const HEADLINE_ROWS = {
 };
 
 /** @throws Error if neither table has one of the README's rows */
-export function headlineOf(training: Measured, general: Measured): string {
+export function headlineOf(training: Published, general: Published): string {
   const peers = Object.keys(PEERS);
   const single = Object.entries(HEADLINE_ROWS).map(([name, label]) => {
-    const row = [...training.rows, ...general.rows].find((each) => each.name === name);
-    if (row === undefined) throw new Error(`the README shows the row ${name}, which was not measured`);
-    return [label, ...peers.map((peer) => ratio(pairedRatio(row.values[general.base], row.values[peer]).median))];
+    const ratios = training.rows.get(name) ?? general.rows.get(name);
+    if (ratios === undefined) throw new Error(`the README shows the row ${name}, which was not measured`);
+    return [label, ...peers.map((peer) => ratio(ratios.get(peer) ?? Number.NaN))];
   });
-  const standings = peers.map((peer) => standingOf(general, peer));
+  const standings = peers.map((peer) => general.standings.get(peer));
   return markdownTable(
     ["workload", ...Object.values(PEERS)],
     [
       ...single,
-      [`${general.rows.length} general workloads, geometric mean`, ...standings.map(({ mean }) => mean)],
-      ["how many of them kiseki loses by over 10 %", ...standings.map(({ slower }) => String(slower))],
+      [`${general.rows.size} general workloads, geometric mean`, ...standings.map((standing) => standing?.mean ?? "")],
+      ["how many of them kiseki loses by over 10 %", ...standings.map((standing) => standing?.slower ?? "")],
     ],
   );
 }

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { chartOf } from "./chart.ts";
+import { publishedTable } from "./published.ts";
 import { comparisonOf, ratio, summaryOf, tableOf, withSections } from "./report.ts";
 import { pairedRatio } from "./results.ts";
 
@@ -86,8 +87,21 @@ test("the summary counts losses, and the comparison names the other binary", () 
   );
 });
 
+const PAGE = withSections("<!-- table --><!-- end -->", { table: `${tableOf(MEASURED)}\n\n${summaryOf(MEASURED)}\n\nMeasured today.` });
+
+test("a published table gives back its medians and its summary", () => {
+  const { base, peers, rows, standings } = publishedTable(PAGE, "table");
+  expect([base, ...peers]).toEqual(["ours", "disk", "peer"]);
+  expect([...rows].map(([name, ratios]) => [name, Object.fromEntries(ratios)])).toEqual([
+    ["read", { disk: 0.5, peer: 2 }],
+    ["write", { disk: 0.05, peer: 0.5 }],
+    ["stage", {}],
+  ]);
+  expect(Object.fromEntries(standings)).toEqual({ disk: { mean: "0.16", slower: "2" }, peer: { mean: "1.00", slower: "1" } });
+});
+
 test("the chart has a mark for each ratio, and one for each entry of its legend", () => {
-  const chart = chartOf([MEASURED]);
+  const chart = chartOf([publishedTable(PAGE, "table")]);
   expect(chart.match(/<g /g)).toHaveLength(4 + 2);
   expect(chart).not.toMatch(/NaN|stage|undefined/);
 });

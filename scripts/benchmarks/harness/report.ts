@@ -41,7 +41,7 @@ export function tableOf({ base, peers, variants, hasOnlyRatios, hasVariantFigure
 }
 
 /** How the base compares with `peer` in the rows that both ran: the mean ratio, and the number of rows with each outcome. */
-export function standingOf({ base, rows }: Measured, peer: string): { mean: string; faster: number; even: number; slower: number } {
+function standingOf({ base, rows }: Measured, peer: string): { mean: string; faster: number; even: number; slower: number } {
   const ratios = rows.map(({ values }) => pairedRatio(values[base], values[peer])).filter(isMeasured);
   const faster = ratios.filter(({ median }) => median > 1 / EVEN_RATIO).length;
   const slower = ratios.filter(({ median }) => median < EVEN_RATIO).length;
@@ -71,13 +71,23 @@ export function comparisonOf({ base, variants, rows }: Measured, others: readonl
   return markdownTable(["row", "subject", "unit", ...others.map((other) => `this build ÷ ${other}`)], lines, 3);
 }
 
-/** Replaces the text between `<!-- NAME -->` and `<!-- end -->` for each name. @throws Error if the document lacks one */
+/** Where the text between `<!-- NAME -->` and `<!-- end -->` starts and ends. @throws Error if the document lacks that section */
+function boundsOf(document: string, name: string): [number, number] {
+  const marker = `<!-- ${name} -->`;
+  const start = document.indexOf(marker);
+  const end = document.indexOf("<!-- end -->", start);
+  if (start < 0 || end < 0) throw new Error(`the document has no section ${marker}`);
+  return [start + marker.length, end];
+}
+
+export function sectionOf(document: string, name: string): string {
+  return document.slice(...boundsOf(document, name));
+}
+
+/** Replaces the text of each named section. @throws Error if the document lacks one */
 export function withSections(document: string, sections: Readonly<Record<string, string>>): string {
   return Object.entries(sections).reduce((text, [name, content]) => {
-    const marker = `<!-- ${name} -->`;
-    const start = text.indexOf(marker);
-    const end = text.indexOf("<!-- end -->", start);
-    if (start < 0 || end < 0) throw new Error(`the document has no section ${marker}`);
-    return `${text.slice(0, start)}${marker}\n\n${content}\n\n${text.slice(end)}`;
+    const [start, end] = boundsOf(text, name);
+    return `${text.slice(0, start)}\n\n${content}\n\n${text.slice(end)}`;
   }, document);
 }
