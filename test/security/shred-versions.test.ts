@@ -19,6 +19,8 @@ const BACKUPS = ["--metadata-backup-interval", "1s"];
 /** Gives the tenant's object earlier versions, and lists one on each page. */
 class Versions {
   former = ["3", "2", "null"];
+  /** Whether the version "null" is listed as the latest too, as by SeaweedFS. */
+  isNullLatest = false;
   /** The x-amz-version-id of current objects. */
   header: string | null = "4";
   /** The response to each kind of request, instead of its execution. */
@@ -42,7 +44,7 @@ class Versions {
   }
 
   #page(at: number): BucketResponse {
-    const all = [[KEY, "4", true], ...this.former.map((id) => [KEY, id, false]), [`${KEY}2`, "1", false]];
+    const all = [[KEY, "4", true], ...this.former.map((id) => [KEY, id, id === "null" && this.isNullLatest]), [`${KEY}2`, "1", false]];
     const [key, id, isLatest] = all[at];
     const next = `<IsTruncated>${at + 1 < all.length}</IsTruncated><NextKeyMarker>${key}</NextKeyMarker><NextVersionIdMarker>${at + 1}</NextVersionIdMarker>`;
     const version = `<Version><Key>${key}</Key><VersionId>${id}</VersionId><IsLatest>${isLatest}</IsLatest></Version>`;
@@ -85,6 +87,16 @@ test("[BACKUP-10] shred fails until the bucket shows that the keys' versions are
     expect(await shred(node)).toMatchObject(refused(`earlier versions of ${KEY} may remain`));
   }
   versions.instead = {};
+  expect([await shred(node), versions.former]).toMatchObject([{ status: 0 }, []]);
+});
+
+test("[BACKUP-10] the version from before versioning is deleted unless it is served, although it is listed as the latest", async () => {
+  using s3 = new ScriptedS3();
+  const versions = Object.assign(new Versions(s3), { isNullLatest: true, header: "null" });
+  await using node = await TestNode.start({ args: [...s3.args, ...BACKUPS] });
+  const shred = await shredderFor(s3, node);
+  expect([await shred(node), versions.former]).toMatchObject([{ status: 0 }, ["null"]]);
+  versions.header = "4";
   expect([await shred(node), versions.former]).toMatchObject([{ status: 0 }, []]);
 });
 

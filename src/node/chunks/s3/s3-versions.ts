@@ -1,8 +1,9 @@
 /** Finds the earlier versions of an object. A bucket that never had versioning needs no permission for that. */
 import { z } from "zod";
 import { NodeError } from "#common/protocol/errors.ts";
-import type { S3Client } from "./s3-client.ts";
+import type { S3Client, S3Response } from "./s3-client.ts";
 import { isTransient, OBJECT_OR_MISSING, S3RefusedError } from "./s3-errors.ts";
+import { versionOf } from "./s3-uploads.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** A gateway may drop the requests that it does not know, so they do not get the whole time limit of a request. */
@@ -33,12 +34,22 @@ async function ask<T>(client: S3Client, query: Record<string, string>, schema: z
   }
 }
 
+function firstByte(client: S3Client, key: string): Promise<S3Response> {
+  return client.send({ method: "GET", key, headers: { range: "bytes=0-0" }, expected: [416], ...OBJECT_OR_MISSING });
+}
+
+/** SeaweedFS goes on listing the version "null" as the latest after a write with versioning. So the object itself must tell. */
+async function isNullCurrent(client: S3Client, key: string): Promise<boolean> {
+  const { status, headers } = await firstByte(client, key);
+  return status !== 404 && versionOf(headers) === null;
+}
+
 /** Whether versioning is enabled or suspended. If the bucket does not tell, the headers of these objects do. @throws NodeError */
 async function hasVersioning(client: S3Client, keys: readonly string[]): Promise<boolean> {
   const told = await ask(client, { versioning: "" }, versioningSchema);
   if (!(told instanceof NodeError)) return ["Enabled", "Suspended"].includes(told.VersioningConfiguration.Status);
   for (const key of keys) {
-    const { headers } = await client.send({ method: "GET", key, headers: { range: "bytes=0-0" }, expected: [416], ...OBJECT_OR_MISSING });
+    const { headers } = await firstByte(client, key);
     // The id "null" counts too: a suspended bucket gives it to new objects.
     if (headers.get("x-amz-version-id") || headers.get("x-amz-delete-marker") === "true") return true;
   }
@@ -58,7 +69,8 @@ export async function formerVersions(client: S3Client, key: string, oldKey: stri
       throw listing;
     }
     const page = listing.ListVersionsResult;
-    for (const { Key, VersionId, IsLatest } of page.Version) if (Key === key && !IsLatest) ids.push(VersionId);
+    for (const { VersionId, IsLatest } of page.Version.filter(({ Key }) => Key === key))
+      if (!IsLatest || (VersionId === "null" && !(await isNullCurrent(client, key)))) ids.push(VersionId);
     if (!page.IsTruncated) return ids;
     const next = { "key-marker": page.NextKeyMarker, ...(page.NextVersionIdMarker && { "version-id-marker": page.NextVersionIdMarker }) };
     if (page.NextKeyMarker === "" || Bun.deepEquals(next, markers))
