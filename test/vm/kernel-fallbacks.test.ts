@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { Kernel, OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
 import { until } from "../support/deadline.ts";
 import { declareFault } from "../support/harness.ts";
+import { JobMounts } from "../support/mount/kinds.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
 import { isMounted, TestMount } from "../support/mount/test-mount.ts";
@@ -65,3 +66,19 @@ test.each([
   // No name is cached just after another mount has had the directory, and other test files drop the kernel's caches.
   await until(async () => ((await requestsDuring(mount.path, look)).lookup ?? 0) === expected, `a run with ${expected} lookups`);
 });
+
+test.each(["from", "to"])(
+  "[SHARE-2] on Linux 7.0, a sidecar copies into a directory that another mount has just moved into %s",
+  async (parent) => {
+    const { path } = await (await JobMounts.prepare("sidecar", lab.node)).mount(lab.node.addr, [], { KISEKI_DEBUG_KERNEL: "7.0" });
+    const script = `
+    mkdir -p "$here/$parent"/{from,to}
+    for i in 1 2 3 4 5; do
+      mkdir "$here/$parent/from/$i.tmp"; test -d "$there/$parent/from/$i.tmp"
+      mv "$here/$parent/from/$i.tmp" "$here/$parent/$parent/$i"; cp /etc/passwd "$there/$parent/$parent/$i"
+    done
+    ls "$here/$parent/$parent"/*/passwd | wc -l`;
+    const variables = { here: lab.mount.path, there: path, parent };
+    expect(await run("bash", ["-ec", script], { env: variables })).toMatchObject({ status: 0, stdout: "5\n" });
+  },
+);

@@ -62,7 +62,7 @@ export async function restoreCommand(given: readonly string[], options: RestoreS
   });
 }
 
-/** A mount reports lost writes once, as at a full quota, and they are a reason to restore. Writes that stay unflushed would escape the undo. */
+/** A mount reports lost writes once, as after a conflict, and they are a reason to restore. Writes that stay unflushed would escape the undo. */
 async function flushBeforeRestore(target: TreeTarget, { undo }: RestoreSnapshotOptions): Promise<void> {
   const failure = await tryFlush(target);
   if (failure === null) return;

@@ -61,15 +61,24 @@ export class JobMounts {
   }
 
   /** `addr` is that of the node, or of a relay to it. */
-  async mount(addr: string, args: readonly string[] = []): Promise<JobMount> {
+  async mount(addr: string, args: readonly string[] = [], env: Record<string, string> = {}): Promise<JobMount> {
     const source = { addr, credentials: async () => this.#credentials };
-    if (this.kind === "sidecar") return await this.#mountInSidecar(source, args);
+    if (this.kind === "sidecar") return await this.#mountInSidecar(source, args, env);
     const { via, uid } = this.account;
-    const { path } = await TestMount.mount(source, { args: [...args], owner: uid, via: (command) => [...via, this.#binary, ...command] });
+    const { path } = await TestMount.mount(source, {
+      args: [...args],
+      env,
+      owner: uid,
+      via: (command) => [...via, this.#binary, ...command],
+    });
     return jobMount(path, () => [...via, this.#binary]);
   }
 
-  async #mountInSidecar(source: Parameters<typeof TestMount.mount>[0], args: readonly string[]): Promise<JobMount> {
+  async #mountInSidecar(
+    source: Parameters<typeof TestMount.mount>[0],
+    args: readonly string[],
+    env: Record<string, string>,
+  ): Promise<JobMount> {
     // The sidecar needs a mount namespace for its own /proc. A shared volume carries its mount to the callers, as in Kubernetes.
     const volume = tempDirectory("volume-");
     chmodSync(volume, 0o755);
@@ -79,7 +88,7 @@ export class JobMounts {
     const path = join(volume, "mnt");
     mkdirSync(path);
     const unshare = ["unshare", "--mount", "--propagation=unchanged", "--pid", "--fork", "--kill-child", "--mount-proc"];
-    await TestMount.mount(source, { path, args: ["-o", "allow_other", ...args], via: (command) => [...unshare, KISEKI, ...command] });
+    await TestMount.mount(source, { path, env, args: ["-o", "allow_other", ...args], via: (command) => [...unshare, KISEKI, ...command] });
     await runOk("chown", [`${this.account.uid}:${this.account.uid}`, path]);
     return jobMount(path, (pid) => ["nsenter", `--target=${pid}`, "--mount", "--pid", KISEKI]);
   }

@@ -31,6 +31,18 @@ test("a kernel that looks for a name before it locks the directory caches no abs
   expect(ended).toEqual(["1/a", "1/a"]);
 });
 
+test.each([true, false])("such a kernel has had a source's lock only if it has found the source: %p", async (isFound) => {
+  const ended = [];
+  const names = new KernelNames(60_000, { endName: async (_, name) => ended.push(name) && isFound, endAttributes: async () => {} });
+  names.reachesAbsentNames = false;
+  const source = { directory: 1, name: "source" };
+  expect([await names.mayBeLockedBy(source, performance.now()), ended]).toEqual([!isFound, ["source"]]);
+  names.unseenLookups.note(7, source, false);
+  await Bun.sleep(1);
+  await names.end(1);
+  expect(names.unseenLookups.sourcesOf(7, performance.now())).toHaveLength(isFound ? 0 : 1);
+});
+
 test("with a zero timeout no name is cached", () => {
   expect(recording(0).names.given(1, "a", null)).toBe(false);
 });

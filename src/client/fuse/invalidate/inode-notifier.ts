@@ -85,7 +85,7 @@ export class InodeNotifier {
     const bytes = span === null || span.end >= FILE_MAX_BYTES ? 0 : span.end - span.start;
     const put = (view: DataView, at: number): number =>
       putInvalidateInode(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, from, bytes);
-    return (await this.#enqueue(`${ino} ${generation} ${from} ${bytes}`, put, span)) === "done";
+    return ["done", "missed"].includes(await this.#enqueue(`${ino} ${generation} ${from} ${bytes}`, put, span));
   }
 
   #enqueue(key: string, put: (view: DataView, at: number) => number, span: PageSpan | null): Promise<Outcome> {

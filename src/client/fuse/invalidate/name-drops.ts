@@ -25,7 +25,7 @@ export class NameDrops {
     let deferred = this.#deferred.get(directory);
     if (deferred === undefined) {
       const replies = this.repliesIn(directory);
-      if (replies === null) return await this.#drop(directory, name);
+      if (replies === null) return void (await this.#drop(directory, name));
       const names = new Set<Name>();
       deferred = { names, waited: countingExpiry("locked_directory", this.#dropAfter(replies, directory, names), LOCKED_DIRECTORY_MS) };
       this.#deferred.set(directory, deferred);

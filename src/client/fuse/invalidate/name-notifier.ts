@@ -39,13 +39,15 @@ export class NameNotifier {
     return this.#shared.started;
   }
 
-  async send(directory: number, key: string, put: (view: DataView, at: number) => number): Promise<void> {
+  /** Resolves to whether the kernel has found a dentry. */
+  async send(directory: number, key: string, put: (view: DataView, at: number) => number): Promise<boolean> {
     // The span only tells which notification a thread is writing.
     const span = { ino: directory, start: 0n, end: 0n };
-    for (let isSent = false; !isSent;) {
+    for (;;) {
       const sent = (this.#own.get(directory) ?? this.#shared).enqueue(key, put, span);
       this.#watch();
-      isSent = (await sent) === "done";
+      const outcome = await sent;
+      if (outcome === "done" || outcome === "missed") return outcome === "done";
     }
   }
 

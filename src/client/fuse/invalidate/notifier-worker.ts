@@ -39,7 +39,7 @@ let device = -1;
 let progress: Progress | null = null;
 let memory: Uint8Array = new Uint8Array(0);
 
-/** Ignores errors: ENOENT means that the kernel had nothing cached, ENODEV that the mount is gone. */
+/** Clears the code of a notification that fails: the kernel had nothing cached, or the mount is gone. */
 function notify({ current, count }: Progress): void {
   const view = new DataView(memory.buffer);
   let at = 0;
@@ -47,7 +47,7 @@ function notify({ current, count }: Progress): void {
     Atomics.store(current, 0, i);
     const length = view.getUint32(at + fuse_out_header.len, true);
     if (view.getInt32(at + fuse_out_header.error, true) === FUSE_NOTIFY_STORE) writeWithoutLastByte(at, length);
-    else writeCall?.(device, memory.subarray(at, at + length), length);
+    else if (Number(writeCall?.(device, memory.subarray(at, at + length), length)) < 0) view.setInt32(at + fuse_out_header.error, 0, true);
     at += length;
   }
   Atomics.store(current, 0, -1);

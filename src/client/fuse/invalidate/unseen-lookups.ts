@@ -3,7 +3,7 @@
  * up its target (../ops/rename-race.ts). Such a rename keeps the source's directory locked, so an entry is harmless once anything else has
  * had that lock, or once its thread has had the time to wake up.
  */
-import type { Place } from "#client/fs/posix/vfs.ts";
+import type { Name, Place } from "#client/fs/posix/vfs.ts";
 import { requestNowMs } from "#common/process/request-clock.ts";
 import { QueueMap } from "#common/queue-map.ts";
 import { type LastEntries, WAKE_UP_MS } from "./last-entries.ts";
@@ -22,8 +22,8 @@ export interface UnseenEntry extends Place {
 
 export class UnseenLookups {
   readonly #byInode = new QueueMap<number, UnseenEntry[]>();
-  /** When each directory last gave an entry, and when the last notification was sent that has had its lock. */
-  readonly #byDirectory = new QueueMap<number, { givenAtMs: number; passedAtMs: number }>();
+  /** The entry that each directory gave last and its time, and when the last notification was sent that has had its lock. */
+  readonly #byDirectory = new QueueMap<number, { name: Name; givenAtMs: number; passedAtMs: number }>();
   readonly #lastEntries: LastEntries;
 
   constructor(lastEntries: LastEntries) {
@@ -37,7 +37,9 @@ export class UnseenLookups {
     this.#byInode.delete(ino);
     this.#byInode.set(ino, [{ directory, name, isPlaceholder, atMs, waitedMs: 0 }, ...others.slice(0, NAMES_MAX - 1)]);
     this.#byInode.trimTo(INODES_MAX);
-    this.#byDirectory.getOrInsertComputed(directory, () => ({ givenAtMs: 0, passedAtMs: 0 })).givenAtMs = atMs;
+    const last = this.#byDirectory.getOrInsertComputed(directory, () => ({ name, givenAtMs: 0, passedAtMs: 0 }));
+    last.name = name;
+    last.givenAtMs = atMs;
     this.#byDirectory.trimTo(INODES_MAX);
   }
 
@@ -54,10 +56,10 @@ export class UnseenLookups {
     );
   }
 
-  /** Whether an entry of this directory can be the source of a rename. */
-  hasSources(directory: number): boolean {
-    const times = this.#byDirectory.get(directory);
-    return times !== undefined && this.#mayBeSource(directory, times.givenAtMs, performance.now());
+  /** The latest entry of this directory, if it can be the source of a rename. */
+  lastSource(directory: number): Name | undefined {
+    const last = this.#byDirectory.get(directory);
+    return last !== undefined && this.#mayBeSource(directory, last.givenAtMs, performance.now()) ? last.name : undefined;
   }
 
   #mayBeSource(directory: number, atMs: number, askedAtMs: number): boolean {

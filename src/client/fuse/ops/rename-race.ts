@@ -65,7 +65,7 @@ function forUnseenThread(
   const mayBeSource = async (place: Place): Promise<boolean> => {
     if (hasLinks(attr) && (await stillExists(context, place, attr.ino))) return false;
     // Most lookups hold their own directory's lock, so only that of another one tells anything.
-    return place.directory === directory || (await names.mayBeLockedBy(place.directory, askedAtMs));
+    return place.directory === directory || (await names.mayBeLockedBy(place, askedAtMs));
   };
   const placeholder = (attr.mode & FileType.MASK) === FileType.REGULAR ? "silent" : "probing";
   return Promise.all(sources.map(mayBeSource)).then((found) => {
