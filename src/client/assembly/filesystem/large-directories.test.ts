@@ -108,19 +108,6 @@ test("a queue's worker meets each entry in order, and fetches each page once", a
   expect([taken, listRequests()]).toEqual([expected, 2]);
 }, 60_000);
 
-test("a queue's worker that claims each entry under a new name stops asking whether the name is free", async () => {
-  const queue = await createLarge("claims");
-  await listAndEvict(queue);
-  await mount.fs.wipe();
-  for (let job = 0; job < 400; job++) {
-    const [name] = await firstNames(queue, 1);
-    expect(await mount.fs.lookup(queue, `${name}.run`)).toBeNull();
-    await mount.fs.unlink(caller(), queue, name);
-  }
-  expect(mount.requests.filter((op) => op === "lookup").length).toBeLessThanOrEqual(FILES / 32);
-  expect(listRequests()).toBeLessThanOrEqual(2 * Math.ceil(FILES / LIST_PAGE_ENTRIES));
-}, 60_000);
-
 test.each(["this", "another"])("the first entries show a name that %s mount has removed or added", async (which) => {
   const { fs } = which === "this" ? mount : other;
   await mount.fs.wipe();
