@@ -100,6 +100,21 @@ test("[BACKUP-10] the version from before versioning is deleted unless it is ser
   expect([await shred(node), versions.former]).toMatchObject([{ status: 0 }, []]);
 });
 
+test("[BACKUP-10] an object's only version is never deleted, even if the bucket calls the object missing", async () => {
+  using s3 = new ScriptedS3();
+  await using node = await TestNode.start({ args: [...s3.args, ...BACKUPS] });
+  const shred = await shredderFor(s3, node);
+  const body = `<ListVersionsResult><Version><Key>${KEY}</Key><VersionId>null</VersionId><IsLatest>true</IsLatest></Version></ListVersionsResult>`;
+  let [isListed, deletions] = [false, 0];
+  s3.rule = ({ query, kind, keys }) => {
+    deletions += Number(query.has("versionId"));
+    isListed ||= query.has("versions");
+    if (query.has("versions")) return { status: 200, body };
+    return isListed && kind === "get" && keys[0] === KEY ? s3Error(404, "NoSuchKey") : undefined;
+  };
+  expect([await shred(node), isListed, deletions]).toMatchObject([{ status: 0 }, true, 0]);
+});
+
 test("[BACKUP-10] a bucket without versioning needs no permission for versions", async () => {
   using s3 = new ScriptedS3();
   const versions = Object.assign(new Versions(s3), { header: null, instead: { versions: DENIED, versionId: DENIED } });

@@ -91,6 +91,9 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       await put("after");
       expect(await erase()).toBe(1 + 3);
       expect(Buffer.from((await objects.get("tenant-a", 0, 9))?.bytes ?? []).toString()).toBe("after");
+      await client.send({ method: "PUT", key: "", query: { versioning: "" }, body: Buffer.from(VERSIONING) });
+      await objects.delete("tenant-a");
+      expect(await erase()).toBe(0 + 3);
     });
 
     test("one request deletes several objects, and a versioned bucket keeps their versions", async () => {

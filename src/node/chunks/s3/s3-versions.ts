@@ -11,13 +11,15 @@ const ATTEMPTS_MAX = 4;
 
 /** An element without children parses as "". */
 const element = <T extends z.ZodType>(schema: T) => z.preprocess((content) => (content === "" ? {} : content), schema);
+const entriesSchema = z.array(z.object({ Key: z.string(), VersionId: z.string(), IsLatest: z.stringbool() })).default([]);
 const listingSchema = z.object({
   ListVersionsResult: element(
     z.object({
       IsTruncated: z.stringbool().default(false),
       NextKeyMarker: z.string().default(""),
       NextVersionIdMarker: z.string().default(""),
-      Version: z.array(z.object({ Key: z.string(), VersionId: z.string(), IsLatest: z.stringbool() })).default([]),
+      Version: entriesSchema,
+      DeleteMarker: entriesSchema,
     }),
   ),
 });
@@ -38,7 +40,7 @@ function firstByte(client: S3Client, key: string): Promise<S3Response> {
   return client.send({ method: "GET", key, headers: { range: "bytes=0-0" }, expected: [416], ...OBJECT_OR_MISSING });
 }
 
-/** SeaweedFS goes on listing the version "null" as the latest after a write with versioning. So the object itself must tell. */
+/** SeaweedFS goes on listing the version "null" as the latest, beside one that was written with versioning. The object tells which is. */
 async function isNullCurrent(client: S3Client, key: string): Promise<boolean> {
   const { status, headers } = await firstByte(client, key);
   return status !== 404 && versionOf(headers) === null;
@@ -62,6 +64,7 @@ async function hasVersioning(client: S3Client, keys: readonly string[]): Promise
  */
 export async function formerVersions(client: S3Client, key: string, oldKey: string): Promise<string[]> {
   const ids: string[] = [];
+  const latest = new Set<string>();
   for (let markers = {}, isFirst = true; ; isFirst = false) {
     const listing = await ask(client, { versions: "", prefix: key, ...markers }, listingSchema);
     if (listing instanceof NodeError) {
@@ -69,9 +72,9 @@ export async function formerVersions(client: S3Client, key: string, oldKey: stri
       throw listing;
     }
     const page = listing.ListVersionsResult;
-    for (const { VersionId, IsLatest } of page.Version.filter(({ Key }) => Key === key))
-      if (!IsLatest || (VersionId === "null" && !(await isNullCurrent(client, key)))) ids.push(VersionId);
-    if (!page.IsTruncated) return ids;
+    for (const { Key, VersionId, IsLatest } of page.Version) if (Key === key && !IsLatest) ids.push(VersionId);
+    for (const { Key, VersionId, IsLatest } of [...page.Version, ...page.DeleteMarker]) if (Key === key && IsLatest) latest.add(VersionId);
+    if (!page.IsTruncated) return latest.size > 1 && latest.has("null") && !(await isNullCurrent(client, key)) ? [...ids, "null"] : ids;
     const next = { "key-marker": page.NextKeyMarker, ...(page.NextVersionIdMarker && { "version-id-marker": page.NextVersionIdMarker }) };
     if (page.NextKeyMarker === "" || Bun.deepEquals(next, markers))
       throw new NodeError("io", `the object store ${client.name} does not continue its listing of versions`);
