@@ -13,16 +13,14 @@ const JOB_TIMEOUT_MS = 20 * 60_000;
 function jobsOf({ kind, seed }: Pick<Job, "kind" | "seed">): Job[] {
   const chance = new Chance(seed);
   const job = (profile: Profile) => ({ kind, seed, profile, hasTrash: chance.below(2) === 0 });
-  // The listers cache up to 2,100 names of one directory. Their delays would add up to more than a call may take.
-  const delayOf = (profile: Profile, choices: number[]) => chance.pick(profile === "listers" ? [0] : choices);
   return [
     ...ALL_PROFILES.map((profile) => ({
       ...job(profile),
       rounds: 40,
-      notificationDelayMs: delayOf(profile, [1, 3, 10]),
+      notificationDelayMs: chance.pick([1, 3, 10]),
       roundTripMs: chance.pick([0, 4]),
     })),
-    ...ALL_PROFILES.map((profile) => ({ ...job(profile), rounds: 3, notificationDelayMs: delayOf(profile, [0, 3]), faults: FAULTS })),
+    ...ALL_PROFILES.map((profile) => ({ ...job(profile), rounds: 3, notificationDelayMs: chance.pick([0, 3]), faults: FAULTS })),
     ...(["uniform", "claims"] as const).map((profile) => ({ ...job(profile), rounds: 10, faults: ["failover"] as const })),
   ];
 }

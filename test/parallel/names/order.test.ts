@@ -152,9 +152,6 @@ describe("the checker of names", () => {
     const lines = ["1-2 rmdir q -> ok", "3-4 list <q> -> ESTALE"];
     const judge = (some: string[], restarted: number) => checkOrder({ ...historyOf(some), restarted }).is;
     expect([judge(lines, 0), judge(lines, 1), judge(lines.slice(1), 0)]).toEqual(["ordered", "violation", "violation"]);
-    const byPath = (times: string) => ["3-4 rmdir q -> ok", `${times} list q -> ESTALE`];
-    const verdicts = [judge(byPath("2-5"), 0), judge(byPath("2-5"), 1), judge(byPath("1-2"), 0), judge(byPath("5-6"), 0)];
-    expect(verdicts).toEqual(["ordered", "violation", "violation", "violation"]);
   });
 
   test("reports the violation without the reads that play no part", () => {

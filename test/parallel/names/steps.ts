@@ -165,12 +165,9 @@ export class Steps {
 
   #inode(key: string, { descriptor = "", path }: Place, next: Next<[Inode]>): Step[] {
     const from = this.#initial.resolve(namesOf(descriptor));
-    return [...this.#failsIfLost(from), ...this.#walk(key, from, namesOf(path), next)];
-  }
-
-  /** SHARE-17: the node keeps nothing of a removed directory, so a new process of the mount cannot serve its descriptors. */
-  #failsIfLost(opened: Inode): Step[] {
-    return this.#isRestarted ? this.#failsIf("ESTALE", `lost ${opened}`, (view) => view.isRemoved(opened)) : [];
+    // SHARE-17: the node keeps nothing of a removed directory, so a new process of the mount cannot find it.
+    const isLost = this.#isRestarted ? this.#failsIf("ESTALE", `lost ${from}`, (view) => view.isRemoved(from)) : [];
+    return [...isLost, ...this.#walk(key, from, namesOf(path), next)];
   }
 
   #entry(key: string, place: Place, next: Next<[Entry]>): Step[] {
@@ -202,8 +199,6 @@ export class Steps {
   #list(directory: Inode): Step[] {
     const { names } = this.#call;
     if (!isDirectory(directory)) return this.#failsWith("ENOTDIR");
-    // A listing by path reads through a descriptor too.
-    if (this.#call.error !== undefined) return this.#failsIfLost(directory);
     const listed = new Map(names?.map((name) => [namesOf(name)[0], name.endsWith("/")]));
     if (listed.size !== names?.length) return [];
     const all = [...new Set([...this.#allNames, ...listed.keys()])].map(
