@@ -36,7 +36,7 @@ async function ask<T>(client: S3Client, query: Record<string, string>, schema: z
   }
 }
 
-function firstByte(client: S3Client, key: string): Promise<S3Response> {
+export function firstByte(client: S3Client, key: string): Promise<S3Response> {
   return client.send({ method: "GET", key, headers: { range: "bytes=0-0" }, expected: [416], ...OBJECT_OR_MISSING });
 }
 
