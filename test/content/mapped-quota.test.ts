@@ -93,6 +93,18 @@ test("[MAP-5] a descriptor from before the quota reads holes, and its mapping lo
   expect(await lostPages("early", "array", pages)).toBe(0);
 });
 
+test("[MAP-5] writebacks that arrive together each get their part of the overdraft", async () => {
+  await limit("together");
+  await using mount = await TestMount.mount(node, { tenant: "together" });
+  const code = py`
+    # The kernel sends each MiB as one request, and all of a file's at once.
+    files = [create(f"array{i}", 2 * MIB) for i in range(3)]; fill()
+    for fd in files: print(*store(fd, 2 * MIB)); os.fsync(fd)
+  `;
+  expect(await python(mount, code)).toBe("exit 512\n".repeat(3));
+  expect(await lostPages("together", "array2", "512")).toBe(0);
+});
+
 test("[MAP-5] at a full quota, holes can be read, and stored data can be overwritten through a mapping", async () => {
   await limit("full");
   await using mount = await TestMount.mount(node, { tenant: "full" });

@@ -192,19 +192,27 @@ export class MappedSpace {
     this.#free(file, Math.min(bytes, file.heldBytes));
   }
 
-  /** Gets a writeback whatever credit there is. It must be accepted afterwards. It waits for no drop, because a drop waits for it. */
-  async obtainForWriteback(namespace: NamespaceCache, inode: Inode, offset: Offset, bytes: number): Promise<void> {
+  /**
+   * Requests credit for a writeback. Returns false if there is none, and the writeback must be accepted without. Otherwise check covers()
+   * again, because concurrent writebacks wait for the same grant. It waits for no drop, because a drop waits for it.
+   */
+  async obtainForWriteback(namespace: NamespaceCache, inode: Inode, offset: Offset, bytes: number): Promise<boolean> {
     const space = this.#space;
     const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-    if (file.shortage === "stuck" && space.isOverdrawn(namespace)) return;
-    if (!(await lacksSpace(this.#compactor.yieldSpace(namespace, () => space.obtainFor(namespace, inode, offset, bytes))))) return;
-    file.shortage ??= "overdraft";
+    if (file.shortage === "stuck" && space.isOverdrawn(namespace)) return false;
+    let outcome = await outcomeOf(this.#compactor.yieldSpace(namespace, () => space.obtainFor(namespace, inode, offset, bytes)));
+    if (outcome === "refused") {
+      file.shortage ??= "overdraft";
+      outcome = await outcomeOf(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)));
+    }
     // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
-    if (!(await lacksSpace(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)))) || inode.size <= ALLOWANCE_BYTES) return;
-    const wasStuck = file.shortage === "stuck";
-    file.shortage = "stuck";
-    file.allowance = 0;
-    if (!wasStuck) dropFromEnd(inode, file).catch(discard);
+    if (outcome === "refused" && inode.size > ALLOWANCE_BYTES) {
+      const wasStuck = file.shortage === "stuck";
+      file.shortage = "stuck";
+      file.allowance = 0;
+      if (!wasStuck) dropFromEnd(inode, file).catch(discard);
+    }
+    return outcome === "granted";
   }
 
   /** Starts to free the credit of idle files. Call it regularly. */
@@ -256,14 +264,14 @@ async function dropFromEnd({ ino, size }: Inode, file: MappedFile): Promise<void
     await file.namespace.kernel?.invalidateRange(ino, (step - 1) * stepBytes, step * stepBytes);
 }
 
-/** Whether a request for credit is refused. The flush of the data reports any other failure. */
-async function lacksSpace(obtaining: Promise<void>): Promise<boolean> {
+/** How a request for credit ends. The flush of the data reports any failure. */
+async function outcomeOf(obtaining: Promise<void>): Promise<"granted" | "refused" | "failed"> {
   try {
     await obtaining;
-    return false;
+    return "granted";
   } catch (error) {
     discard(error);
-    return isOutOfSpace(error);
+    return isOutOfSpace(error) ? "refused" : "failed";
   }
 }
 
