@@ -2,8 +2,10 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
+import { freePort } from "../support/free-port.ts";
 import { allowWarnings, cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { longTest } from "../support/long.ts";
+import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { JobMounts } from "../support/mount/kinds.ts";
 import { py } from "../support/posix/posix.ts";
 
@@ -36,9 +38,11 @@ const PRELUDE = py`
 `;
 
 let node: TestNode;
+let metricsPort: number;
 
 beforeAll(async () => {
-  node = await TestNode.start();
+  metricsPort = await freePort();
+  node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
 });
 afterAll(cleanUp);
 beforeEach(() => allowWarnings("EDQUOT"));
@@ -177,6 +181,33 @@ test("[MAP-5] many small arrays end with SIGBUS, and none is lost once there is 
   const stored = Number(await python(mount, code, ...(await limitCommand("many", "1G"))));
   expect(stored).toBeWithin(1, 20);
   for (const index of [0, stored - 1]) expect(await lostPages("many", `array${index}`, "256")).toBe(0);
+});
+
+test("[MAP-5] beyond the overdraft, a small file's writebacks do not each repeat the refused uploads", async () => {
+  await limit("beyond", "16M");
+  await using mount = await TestMount.mount(node, { tenant: "beyond" });
+  const code = py`
+    import ctypes
+    files = [create(f"array{i}", 0) for i in range(12)]
+    for fd in files: os.write(fd, os.urandom(MIB)); os.fsync(fd)
+    fill(); refused = 0
+    for fd in files:
+        mapping = mmap.mmap(fd, 0); mapping[:] = os.urandom(MIB)
+        try: mapping.flush()
+        except OSError as error: assert error.errno == errno.EDQUOT; refused += 1
+    # The flags write one page back and wait for it, without an fsync.
+    for index in range(256):
+        mapping[index * PAGE:(index + 1) * PAGE] = page("array11", index)
+        assert ctypes.CDLL(None).sync_file_range(fd, ctypes.c_long(index * PAGE), ctypes.c_long(PAGE), 7) == 0
+    subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
+    for fd in files: os.fsync(fd)
+    assert refused > 0
+  `;
+  await python(mount, code, ...(await limitCommand("beyond", "1G")));
+  const uploads = sampleOf(await scrape(metricsPort), 'kiseki_node_request_duration_seconds_count{tenant="beyond",operation="chunkPut"}');
+  // About 50. A flush for each page would add 2,000.
+  expect(uploads).toBeWithin(12, 500);
+  expect(await lostPages("beyond", "array11", "256")).toBe(0);
 });
 
 test("[MAP-5] SQLite in WAL mode reports a full quota, and gets no SIGBUS", async () => {

@@ -199,8 +199,11 @@ export class MappedSpace {
   async obtainForWriteback(namespace: NamespaceCache, inode: Inode, offset: Offset, bytes: number): Promise<boolean> {
     const space = this.#space;
     const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-    if (file.shortage === "stuck" && space.isOverdrawn(namespace)) return false;
-    let outcome = await outcomeOf(this.#compactor.yieldSpace(namespace, () => space.obtainFor(namespace, inode, offset, bytes)));
+    // An ordinary request would repeat the flush of all files, which keeps failing.
+    const isBeyondOverdraft = file.shortage !== null && space.isOverdrawn(namespace);
+    if (isBeyondOverdraft && file.shortage === "stuck") return false;
+    const obtaining = (): Promise<void> => space.obtainFor(namespace, inode, offset, bytes);
+    let outcome = isBeyondOverdraft ? "refused" : await outcomeOf(this.#compactor.yieldSpace(namespace, obtaining));
     if (outcome === "refused") {
       file.shortage ??= "overdraft";
       outcome = await outcomeOf(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)));
