@@ -10,7 +10,7 @@ import { JobMounts } from "../support/mount/kinds.ts";
 import { py } from "../support/posix/posix.ts";
 
 const PRELUDE = py`
-  import errno, mmap, os, random, signal, subprocess, sys, time
+  import ctypes, errno, mmap, os, random, signal, subprocess, sys, time
   MIB, PAGE = 2**20, mmap.PAGESIZE
   os.chdir(sys.argv[1])
   def create(name, size): fd = os.open(name, os.O_RDWR | os.O_CREAT); os.ftruncate(fd, size); return fd
@@ -26,6 +26,10 @@ const PRELUDE = py`
           os._exit(0)
       status = os.waitpid(child, 0)[1]
       return signal.Signals(os.WTERMSIG(status)).name if os.WIFSIGNALED(status) else "exit", int.from_bytes(count[:])
+  def write_back(fd, name, mapping, index):
+      """Stores one page, and waits for the file's writeback. Unlike msync, this does not flush the file."""
+      mapping[index * PAGE:(index + 1) * PAGE] = page(name, index)
+      assert ctypes.CDLL(None).sync_file_range(fd, ctypes.c_long(0), ctypes.c_long(0), 7) == 0
   def lost(name, pages):
       with open(name, "rb") as file: return sum(file.read(PAGE) != page(name, index) for index in range(pages))
   def fill():
@@ -187,7 +191,6 @@ test("[MAP-5] beyond the overdraft, a small file's writebacks do not each repeat
   await limit("beyond", "16M");
   await using mount = await TestMount.mount(node, { tenant: "beyond" });
   const code = py`
-    import ctypes
     files = [create(f"array{i}", 0) for i in range(12)]
     for fd in files: os.write(fd, os.urandom(MIB)); os.fsync(fd)
     fill(); refused = 0
@@ -195,10 +198,7 @@ test("[MAP-5] beyond the overdraft, a small file's writebacks do not each repeat
         mapping = mmap.mmap(fd, 0); mapping[:] = os.urandom(MIB)
         try: mapping.flush()
         except OSError as error: assert error.errno == errno.EDQUOT; refused += 1
-    # The flags write one page back and wait for it, without an fsync.
-    for index in range(256):
-        mapping[index * PAGE:(index + 1) * PAGE] = page("array11", index)
-        assert ctypes.CDLL(None).sync_file_range(fd, ctypes.c_long(index * PAGE), ctypes.c_long(PAGE), 7) == 0
+    for index in range(256): write_back(fd, "array11", mapping, index)
     subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
     for fd in files: os.fsync(fd)
     assert refused > 0
@@ -208,6 +208,29 @@ test("[MAP-5] beyond the overdraft, a small file's writebacks do not each repeat
   // About 50. A flush for each page would add 2,000.
   expect(uploads).toBeWithin(12, 500);
   expect(await lostPages("beyond", "array11", "256")).toBe(0);
+});
+
+test("[MAP-5] a large file gets no SIGBUS once there is space for the buffered stores of many small ones", async () => {
+  await limit("back", "28M");
+  await using mount = await TestMount.mount(node, { tenant: "back" });
+  const code = py`
+    def mapped(name, size): fd = create(name, 0); os.write(fd, os.urandom(size)); os.fsync(fd); return fd, name, mmap.mmap(fd, 0)
+    large, fillers = mapped("large", 5 * MIB), [mapped(f"filler{i}", MIB) for i in range(12)]
+    small = [mapped(f"small{i}", 16 * PAGE) for i in range(100)]
+    fill(); large[2][:MIB] = os.urandom(MIB); large[2].flush()
+    for _, _, mapping in fillers:
+        mapping[:] = os.urandom(MIB)
+        try: mapping.flush()
+        except OSError as error: assert error.errno == errno.EDQUOT; break
+    for file in small: file[2][:] = os.urandom(16 * PAGE); write_back(*file, 0)
+    subprocess.run(sys.argv[2:], check=True, stdout=subprocess.DEVNULL)
+    # The credit for these exceeds the new limit, until a flush shows how little they take.
+    for file in small: write_back(*file, 1)
+    for index in range(0, 1280, 64): write_back(*large, index); time.sleep(0.02)
+    for fd, _, _ in [large, *fillers, *small]: os.fsync(fd)
+  `;
+  await python(mount, code, ...(await limitCommand("back", "47M")));
+  expect([await lostPages("back", "large", "1"), await lostPages("back", "small99", "2")]).toEqual([0, 0]);
 });
 
 test("[MAP-5] SQLite in WAL mode reports a full quota, and gets no SIGBUS", async () => {

@@ -199,17 +199,18 @@ export class MappedSpace {
   async obtainForWriteback(namespace: NamespaceCache, inode: Inode, offset: Offset, bytes: number): Promise<boolean> {
     const space = this.#space;
     const file = this.#files.getOrInsertComputed(inode, () => new MappedFile(namespace));
-    // An ordinary request would repeat the flush of all files, which keeps failing.
     const isBeyondOverdraft = file.shortage !== null && space.isOverdrawn(namespace);
     if (isBeyondOverdraft && file.shortage === "stuck") return false;
+    // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
+    const mayBeStuck = inode.size > ALLOWANCE_BYTES;
+    // An ordinary request flushes all files. That can spare a large file its SIGBUS, but a small one would repeat it for each page.
     const obtaining = (): Promise<void> => space.obtainFor(namespace, inode, offset, bytes);
-    let outcome = isBeyondOverdraft ? "refused" : await outcomeOf(this.#compactor.yieldSpace(namespace, obtaining));
+    let outcome = isBeyondOverdraft && !mayBeStuck ? "refused" : await outcomeOf(this.#compactor.yieldSpace(namespace, obtaining));
     if (outcome === "refused") {
       file.shortage ??= "overdraft";
       outcome = await outcomeOf(space.overdraw(namespace, Math.max(bytes, OVERDRAWN_MIN_BYTES)));
     }
-    // A small file cannot fill the write buffer. SQLite's index is one, and SQLite does not survive SIGBUS.
-    if (outcome === "refused" && inode.size > ALLOWANCE_BYTES) {
+    if (outcome === "refused" && mayBeStuck) {
       const wasStuck = file.shortage === "stuck";
       file.shortage = "stuck";
       file.allowance = 0;
